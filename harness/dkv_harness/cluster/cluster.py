@@ -27,7 +27,15 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
-from dkv_harness.cluster.selectors import ROLES, NoCandidate, asks_who_leads, draws, groups_named, select_together
+from dkv_harness.cluster.selectors import (
+    ROLES,
+    NoCandidate,
+    asks_who_leads,
+    draws,
+    groups_named,
+    rolling_order,
+    select_together,
+)
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.interfaces import Ability
@@ -209,8 +217,10 @@ class Cluster:
 
     def restart_in_turn(self, selector: str = "all") -> list[str]:
         """Restart the selected nodes one at a time. Each is ready again before the next one stops."""
-        chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
-        return [sentence for member in chosen for sentence in self.restart(member.name)]
+        survey = self.survey_for(selector)
+        chosen = self.choose(selector, lambda _: True, survey)
+        order = rolling_order(selector, _names(chosen), survey.claimant)
+        return [sentence for name in order for sentence in self.restart(name)]
 
     def flood(self, *words: str) -> list[str]:
         """Begin a flood such as ``batches 256`` at the leader, or at the first node if there is none."""

@@ -39,6 +39,11 @@ def asks_for_all(selector: str) -> bool:
     return "all" in _terms(selector)
 
 
+def rolling_order(selector: str, names: Sequence[str], leader: str | None) -> list[str]:
+    """Return the order in which ``roll`` restarts the selected nodes: for ``all`` the leader last, as in an upgrade."""
+    return sorted(names, key=lambda name: asks_for_all(selector) and name == leader)
+
+
 def groups_named(selector: str) -> list[int]:
     """Return the groups whose leaders the selector asks for, as ``leader:3`` does."""
     return [int(match[1]) for term in _terms(selector) if (match := re.fullmatch(r"leader:([0-9]{1,9})", term))]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from dkv_harness.cluster.selectors import ROLES, asks_who_leads, select, select_together
+from dkv_harness.cluster.selectors import ROLES, asks_who_leads, rolling_order, select, select_together
 from dkv_harness.errors import Refused, UsageError
 from hypothesis import given
 from hypothesis import strategies as st
@@ -151,3 +151,11 @@ def test_roles_get_nodes_that_no_other_term_has(selectors: str, members: int, si
 def test_all_is_every_node_beside_any_other_term() -> None:
     assert select_together(["all", "leader"], FIVE, "n1", random.Random(0)) == [FIVE, ["n1"]]
     assert select("all,follower", FIVE, "n1", random.Random(0)) == FIVE
+
+
+@pytest.mark.parametrize(
+    ("selector", "leader", "order"),
+    [("all", "n1", "n2 n3 n1"), ("all", "n2", "n1 n3 n2"), ("all", None, "n1 n2 n3"), ("n1,n2,n3", "n1", "n1 n2 n3")],
+)
+def test_a_roll_of_all_nodes_restarts_the_leader_last(selector, leader, order):
+    assert rolling_order(selector, ["n1", "n2", "n3"], leader) == order.split()

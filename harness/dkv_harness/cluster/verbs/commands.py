@@ -78,7 +78,7 @@ PROCESSES = (
     _process(
         "roll",
         "all",
-        "Restart nodes one at a time, waiting for each to be ready. The default is all nodes.",
+        "Restart nodes one at a time, waiting for each to be ready. The default is all, the leader last.",
         arguments=((), (SELECTOR,)),
         run=Cluster.restart_in_turn,
         waits=True,
