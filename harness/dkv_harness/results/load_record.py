@@ -66,6 +66,8 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     """The requests per second that an open loop sent."""
     keys: int | None = None
     """The keys in the store at the start. If the token may not count all, these are the ones under dkv's prefix."""
+    prefixed_keys: int | None = None
+    """The keys under dkv's prefix at the start, if they were counted."""
     key_range: int = 0
     """The number of keys among which dkv's users chose."""
     is_preloaded: bool = False

@@ -9,7 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 from dkv_harness.cli.bench import loadtests
-from dkv_harness.load.options.flags import Plan, add_flags, completed, parse_keys, plan_of
+from dkv_harness.load.options.flags import (
+    Plan,
+    add_flags,
+    are_keys_given,
+    completed,
+    note_typed_keys,
+    parse_keys,
+    plan_of,
+)
 from dkv_harness.load.pages.page import exposure, forbidden
 from dkv_harness.workloads.ycsb import WORKLOADS
 
@@ -113,6 +121,13 @@ def test_a_number_of_keys_may_have_a_multiple(text: str, keys: int) -> None:
     add_flags(parser := argparse.ArgumentParser())
     parsed = parser.parse_args(["--dkv-keys", text]).dkv_keys
     assert (parsed, type(parsed)) == (keys, int)
+
+
+@pytest.mark.parametrize(("typed", "is_given"), [("10000", False), ("10k", True), ("500", True)])
+def test_keys_count_as_given_if_the_page_s_field_was_edited(typed: str, is_given: bool) -> None:
+    options = completed(None)
+    note_typed_keys(options, typed)
+    assert are_keys_given(options) is is_given
 
 
 @pytest.mark.parametrize("text", ["", "k", "1.5M", "1m", "many"])

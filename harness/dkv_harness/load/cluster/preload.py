@@ -35,6 +35,8 @@ class Preload:
         """The number of all keys in the store before the load, if the store tells it."""
         self.counted_keys: int | None = None
         """The same, or only the keys under the users' prefix if the access token may not count the others."""
+        self.prefixed_keys: int | None = None
+        """The number of keys under the users' prefix. It is not counted if ``stored_keys`` tells enough."""
 
     @property
     def is_done(self) -> bool:
@@ -69,12 +71,15 @@ class Preload:
         self.why_not = why_not
         self.stored_keys = None
         self.counted_keys = None
+        self.prefixed_keys = None
         if why_not and are_keys_given(self._options):
             self._count(cluster)
 
     def _count(self, cluster: UnderLoad) -> None:
         self.stored_keys = cluster.key_count()
-        self.counted_keys = cluster.key_count(records.PREFIX) if self.stored_keys is None else self.stored_keys
+        needs_prefixed = self.why_not or self.stored_keys is None
+        self.prefixed_keys = cluster.key_count(records.PREFIX) if needs_prefixed else None
+        self.counted_keys = self.prefixed_keys if self.stored_keys is None else self.stored_keys
 
     def write_if_fitting(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
         """Write the keys, unless that would leave the store too little room, or take long without being asked for."""

@@ -83,6 +83,12 @@ def are_keys_given(options: Any) -> bool:
     return bool(getattr(options, "dkv_keys_given", options.dkv_keys != KEYS))
 
 
+def note_typed_keys(options: Any, typed: str) -> None:
+    """Note the field of Locust's page. Any edit counts as given, even ``10k`` in place of the default."""
+    if typed != str(options.dkv_keys):
+        options.dkv_keys_given = True
+
+
 def given(options: Any) -> list[str]:
     """Return the names of dkv's flags that differ from their defaults, and ``--dkv-keys`` whenever it was given."""
     defaults = vars(completed(None))

@@ -15,7 +15,7 @@ import gevent
 
 from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.counters.timeline import Timeline
-from dkv_harness.load.options.flags import parse_keys
+from dkv_harness.load.options.flags import note_typed_keys, parse_keys
 from dkv_harness.load.pages import chart
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
@@ -274,9 +274,14 @@ def extend(
         if flask.request.endpoint == USER_SETTINGS:
             refusal = forbidden_setting(json.loads(flask.request.data), web_ui.environment.available_user_classes)
             return (refused(refusal), 403) if refusal else None
+        typed_keys = flask.request.form.get("dkv_keys")
         flask.request.form = _with_plain_keys(flask.request.form)
         refusal = forbidden(flask.request.form, given, Path.cwd()) or _not_a_number(flask.request.form, given)
-        return refused(refusal) if refusal else None
+        if refusal:
+            return refused(refusal)
+        if typed_keys is not None:
+            note_typed_keys(web_ui.environment.parsed_options, typed_keys)
+        return None
 
     given = dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))
     web_ui.app.before_request(lambda: check() if flask.request.endpoint in GUARDED_VIEWS else None)

@@ -51,6 +51,7 @@ class Observer:
         self._asked = asked_of(self._environment, self._options, plan)
         self._note(
             keys=preload.counted_keys,
+            prefixed_keys=preload.prefixed_keys,
             key_range=self._options.dkv_keys if ours else 0,
             is_preloaded=preload.is_done,
             why_not_preloaded=preload.why_not,

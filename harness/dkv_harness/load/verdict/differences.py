@@ -177,6 +177,10 @@ def _of_keys(asked: Asked, observed: Observed) -> Iterator[Difference]:
         text = f"the store held {counted(observed.keys, 'key')} at the start, as the test's {unfilled}"
         short = f"{observed.keys:,} of {counted(observed.key_range, 'key')}"
         yield Difference(Subject.KEYS, text, _OF_STORE, short)
+    elif asked.keys and observed.prefixed_keys is not None and observed.prefixed_keys < KEYS_SHARE_MIN * asked.keys:
+        short = f"{observed.prefixed_keys:,} of {counted(asked.keys, 'key')}"
+        text = f"the store held other keys, but only {short} of the test, as its {unfilled}"
+        yield Difference(Subject.KEYS, text, _OF_STORE, short)
     elif observed.keys is None and asked.keys:
         yield Difference(Subject.KEYS, f"the store's keys could not be counted, and the test's {unfilled}", _OF_STORE)
     elif observed.has_read_values and (observed.keys is None or "--dkv-value-size" in asked.flags):
