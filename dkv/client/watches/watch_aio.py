@@ -8,6 +8,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from types import TracebackType
 from typing import Any
 
@@ -30,6 +31,9 @@ from dkv.client.watches.watching import (
 )
 from dkv.errors import DkvError, WrongCluster
 from dkv.runtime.certificates import explain
+
+SECOND_LOOK_S = 0.005
+"""A blocked event loop may end a wait before it has read what arrived meanwhile. So a short second wait follows."""
 
 
 class AsyncWatch:
@@ -230,10 +234,9 @@ class AsyncWatch:
             raise refusal
 
     async def _read(self, response: Stream) -> None:
-        self._watching.begin_silence(self._clock())
         try:
             async with asyncio.timeout(self._watching.silence_s):
-                data = await response.read()
+                data = await self._receive(response)
             if data:
                 self._watching.end_silence()
                 self._received += self._reader.feed(data)
@@ -243,6 +246,16 @@ class AsyncWatch:
                 self._break(None)
         except (OSError, ValueError, BrokenStream) as error:
             self._break(error)
+
+    async def _receive(self, response: Stream) -> bytes:
+        """Return the next bytes, and note meanwhile if the heartbeat is overdue."""
+        if self._watching.late_s < self._watching.silence_s:
+            for wait_s in (self._watching.late_s, SECOND_LOOK_S):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        return await response.read()
+            self._watching.note_silence()
+        return await response.read()
 
     def _break(self, error: Exception | None) -> None:
         self._drop()

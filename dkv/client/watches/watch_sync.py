@@ -43,6 +43,9 @@ READ_BYTES = 64 * 1024
 READ_S_MIN = 0.005
 """The minimum timeout of a read. A program that was busy past the silence timeout still gets what arrived meanwhile."""
 
+_NOTHING_RECEIVED = (TimeoutError, BlockingIOError, ssl.SSLWantReadError)
+"""What a socket raises when its timeout is over. The last two are for a timeout of 0."""
+
 
 class _Batch(NamedTuple):
     """The events of one read, each with its token. The stream goes on from ``end_token``."""
@@ -195,11 +198,22 @@ class Watch:
                 self._pause.acquire(timeout=self._within(step.seconds))
             else:
                 self._is_in_step = False
-                self._ask(step)
+                self._ask_or_note_silence(step)
                 self._is_in_step = True
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
             while self._response is not None and not self._batch.end_token:
                 self._read(self._response)
+
+    def _ask_or_note_silence(self, connect: Connect) -> None:
+        """A program that interrupts every attempt sees none fail. So an interrupted one may show a silence too."""
+        try:
+            self._ask(connect)
+        except DkvError:
+            raise
+        except BaseException:
+            if self._late_left_s() == 0:
+                self._watching.note_silence()
+            raise
 
     def _ask(self, connect: Connect) -> None:
         try:
@@ -249,12 +263,10 @@ class Watch:
         """
         try:
             while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
-                self._watching.begin_silence(self._clock())
-                self._wait_for_bytes(sock)
-                sock.settimeout(self._silence_left_s())
-                self._is_in_step = False
-                response.feed(sock.recv(READ_BYTES))
-                self._is_in_step = True
+                if self._must_notice_silence():
+                    self._receive_or_note_silence(sock, response)
+                else:
+                    self._receive(sock, response, self._silence_left_s)
             self._is_in_step = False
             if data := response.take():
                 self._heard_at = time.monotonic()
@@ -267,19 +279,45 @@ class Watch:
             self._break(error)
         self._is_in_step = True
 
+    def _must_notice_silence(self) -> bool:
+        """Whether a heartbeat would become overdue before the connection or the watch is given up."""
+        watching = self._watching
+        if watching.is_silent or watching.late_s >= watching.silence_s:
+            return False
+        return self._heard_at + watching.late_s < self._ends_at
+
+    def _receive_or_note_silence(self, sock: socket.socket, response: StreamedReply) -> None:
+        try:
+            self._receive(sock, response, self._late_left_s)
+        except _NOTHING_RECEIVED as error:
+            raise_if_interruption(error)
+            self._is_in_step = True
+            self._watching.note_silence()
+
+    def _receive(self, sock: socket.socket, response: StreamedReply, left_s: Callable[[], float]) -> None:
+        self._wait_for_bytes(sock, left_s())
+        sock.settimeout(left_s())
+        self._is_in_step = False
+        response.feed(sock.recv(READ_BYTES))
+        self._is_in_step = True
+
+    def _late_left_s(self) -> float:
+        """It is 0 once the heartbeat is overdue, so that even the shortest read notices that."""
+        return max(self._heard_at + self._watching.late_s - time.monotonic(), 0.0)
+
     def _silence_left_s(self) -> float:
         return self._within(self._heard_at + self._watching.silence_s - time.monotonic())
 
-    def _wait_for_bytes(self, sock: socket.socket) -> None:
+    def _wait_for_bytes(self, sock: socket.socket, timeout_s: float) -> None:
         """Wait without reading, so that the interruption of an idle watch does not cost its connection.
 
         The TLS sockets of gevent and eventlet wait in the read instead, because ``select`` may not be patched.
         """
         if self._tls is None:
-            sock.settimeout(self._silence_left_s())
+            sock.settimeout(timeout_s)
             sock.recv(1, socket.MSG_PEEK)
         elif type(sock).__module__ == "ssl":  # It keeps no bytes back, since a read has room for a whole record.
-            wait_readable([sock.fileno()], self._silence_left_s())
+            wait_readable([sock.fileno()], timeout_s)
 
     def _keep(self, received: list[tuple[str, WatchEvent | None]]) -> None:
         if received:

@@ -46,7 +46,7 @@ HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 HEARTBEATS_LATE = 1.5
-"""A reader that has waited for this many intervals of heartbeats reports ``trouble``, but keeps its connection."""
+"""A reader that finds no byte after this many intervals of heartbeats reports ``trouble``, but keeps its connection."""
 
 REPLACED_S = 10.0
 """After a different cluster has answered, a watch keeps trying the silent addresses for this long, in case its own
@@ -105,14 +105,6 @@ class Connect:
     path: str
     timeout_s: float
     headers: Mapping[str, str]
-
-
-@dataclass(frozen=True, slots=True)
-class _Silence:
-    """A wait for the next byte of ``node``'s stream. If that stream breaks, it lasts until another one opens."""
-
-    node: str
-    since: float
 
 
 class _Body(msgspec.Struct):
@@ -269,8 +261,9 @@ class Watching:
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
         """The time without data after which the open stream counts as dead."""
-        self._heartbeat_s = math.inf
-        self._silence: _Silence | None = None
+        self.late_s = math.inf
+        """The time without data after which the open stream's heartbeat is overdue."""
+        self._silence: DkvError | None = None
 
     def trouble(self, now: float) -> DkvError | None:
         """Return the last error, if the watch has been failing for a while and no stream has lasted since.
@@ -279,18 +272,21 @@ class Watching:
         """
         if self._trouble is not None and not self._is_well(now):
             return self._trouble
-        silence = self._silence
-        limit_s = HEARTBEATS_LATE * self._heartbeat_s
-        if silence is None or now - silence.since < limit_s:
-            return None
-        error = Unreachable(f"{silence.node} has sent nothing on this watch for {limit_s:g} s, not even a heartbeat.")
-        error.node = silence.node
-        return error
+        return self._silence
 
-    def begin_silence(self, now: float) -> None:
-        """Record that the reader waits for bytes. The time that a program spends between reads is no silence."""
-        if self._silence is None:
-            self._silence = _Silence(self._asked, now)
+    @property
+    def is_silent(self) -> bool:
+        return self._silence is not None
+
+    def note_silence(self) -> None:
+        """Record that the reader has found no byte after ``late_s``. If the stream breaks, this lasts until one opens.
+
+        The clock alone cannot tell, because heartbeats wait unread while the program does other work.
+        """
+        node = self._asked
+        error = Unreachable(f"{node} has sent nothing on this watch for {self.late_s:g} s, not even a heartbeat.")
+        error.node = node
+        self._silence = error
 
     def end_silence(self) -> None:
         """Record that bytes have arrived, or that nobody waits for them any more."""
@@ -361,8 +357,9 @@ class Watching:
         self._survey = None
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
-        self._heartbeat_s = _heartbeat_s(headers.get("x-dkv-heartbeat", ""))
-        self.silence_s = min(HEARTBEATS_MISSED * self._heartbeat_s, SILENCE_S)
+        heartbeat_s = _heartbeat_s(headers.get("x-dkv-heartbeat", ""))
+        self.silence_s = min(HEARTBEATS_MISSED * heartbeat_s, SILENCE_S)
+        self.late_s = HEARTBEATS_LATE * heartbeat_s
         self.end_silence()
         self._nodes.answered(self._asked, at_leader=False, kind=Kind.WATCH)
         self._nodes.watches_opened += 1

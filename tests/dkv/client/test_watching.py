@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import random
 import socket
 import ssl
@@ -218,29 +219,30 @@ def test_a_node_says_how_long_its_silence_may_be(header: str, silence_s: float) 
     assert watch.silence_s == silence_s
 
 
-def silent_watch(header: str = "3") -> Watching:
-    """Return a watch whose reader has been waiting since the time 100."""
+def opened_watch(header: str = "3") -> Watching:
     watch = watching("a:1")
     watch.next_step(0.0)
     watch.opened(0.0, {"x-dkv-heartbeat": header})
-    assert watch.trouble(100.0) is None, "a program that does not read hears nothing"
-    watch.begin_silence(100.0)
     return watch
 
 
-@pytest.mark.parametrize(
-    ("header", "waited_s", "is_trouble"), [("3", 4.4, False), ("3", 4.5, True), ("1", 1.5, True), ("", 44.0, False)]
-)
-def test_an_overdue_heartbeat_is_trouble(header: str, waited_s: float, is_trouble: bool) -> None:
-    watch = silent_watch(header)
-    watch.begin_silence(101.0)  # The wait was interrupted, and goes on.
-    assert isinstance(watch.trouble(100.0 + waited_s), Unreachable) == is_trouble
+@pytest.mark.parametrize(("header", "late_s"), [("3", 4.5), ("1", 1.5), ("", math.inf)])
+def test_a_heartbeat_is_overdue_after_one_and_a_half_intervals(header: str, late_s: float) -> None:
+    assert opened_watch(header).late_s == late_s
+
+
+def test_only_a_silence_that_the_reader_has_found_is_trouble() -> None:
+    watch = opened_watch()
+    assert watch.trouble(100.0) is None
+    watch.note_silence()
+    assert isinstance(watch.trouble(100.0), Unreachable)
     watch.end_silence()
-    assert watch.trouble(100.0 + waited_s) is None
+    assert watch.trouble(100.0) is None
 
 
 def test_a_silence_is_trouble_until_another_stream_opens() -> None:
-    watch = silent_watch()
+    watch = opened_watch()
+    watch.note_silence()
     watch.broke("timed out", 109.0)
     assert "a:1 has sent nothing" in str(watch.trouble(109.5))
     watch.next_step(109.5)
