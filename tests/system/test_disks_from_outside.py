@@ -175,6 +175,25 @@ def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
         cluster.power_off("all")
 
 
+@pytest.mark.parametrize("is_rolled", [False, True])
+def test_a_node_restarts_inside_a_block_with_a_full_disk(dkv_cluster: MakeCluster, is_rolled: bool) -> None:
+    cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
+
+    def write() -> None:
+        """Only the node's own mount namespace has the disk."""
+        pid = cluster.cluster.survey().member("n3").pid
+        Path(f"/proc/{pid}/root{cluster.cluster.run_dir.data('n3')}/probe").write_text("data")
+
+    with cluster.disk_full("n3"):
+        if is_rolled:
+            cluster.roll("n3")
+        else:
+            cluster.cluster.restart("n3")
+        with pytest.raises(OSError, match="No space left"):
+            write()
+    write()
+
+
 def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(
     dkv_cluster: MakeCluster, tmp_path: Path
 ) -> None:

@@ -261,14 +261,19 @@ class World:
         if not names:
             return
         self.lives.update(names)
+        await self.prepare_start(names)
         for name in names:
-            if self.disks is not None:  # A node may not start on a faulty disk.
-                await self.set_node(name, replace(self.settings[name], disk={}))
             self.note_restarted(name)
         await self.system.launch(names)
         if self.hooks is not None and (self.links.cuts or self.links.shapes):
             await self._wait_answers(names)
             await self.links.tell_again()
+
+    async def prepare_start(self, names: Iterable[str]) -> None:
+        """End the faults of the testbed's own disks, which outlive a process. A node may not start on a faulty disk."""
+        if self.disks is not None:
+            for name in names:
+                await self.set_node(name, replace(self.settings[name], disk={}))
 
     async def set_node(self, name: str, wanted: NodeSettings) -> None:
         """Give a node's disk, clocks and CPU exactly these faults. Only the changes are sent, since jumps add up."""
