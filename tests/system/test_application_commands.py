@@ -73,6 +73,21 @@ def test_status_shows_the_faults_and_heal_names_those_without_traffic(testbed: T
     assert exchange(address, "GET", "/status", timeout_s=PATIENCE_S).status == 200
 
 
+@pytest.mark.parametrize("is_started_again", [False, True])
+def test_a_fault_that_is_lost_with_the_proxy_is_reported(testbed: Testbed, is_started_again: bool) -> None:
+    port = int(address_of(testbed, "web").rpartition(":")[2])
+    testbed.verb("app-cut", "web")
+    before = faults(testbed)
+    (proxy,) = [child for child in proxies(testbed) if port in {each.laddr.port for each in child.net_connections()}]
+    proxy.kill()
+    wait(lambda: faults(testbed) != before)
+    if is_started_again:
+        assert exchange(address_of(testbed, "web"), "GET", "/status", timeout_s=PATIENCE_S).status == 200
+    assert "LOST when the applications' proxy ended: web is cut off" in testbed.verb("status")
+    assert "WARNING: app-cut WAS LOST" in testbed.verb("heal")
+    assert faults(testbed) == []
+
+
 def test_a_delay_replaces_the_last_one_and_a_load_test_restores_it(testbed: Testbed) -> None:
     address_of(testbed, "web")
     for delay in ("50ms", "20ms"):

@@ -56,7 +56,7 @@ def set_faults(run_dir: RunDir, wanted: Sequence[Fault]) -> Outcome:
     """Give the applications exactly these faults."""
     present = active(run_dir)
     kept = {_identity(fault) for fault in wanted} & {_identity(fault) for fault in present}
-    begin = [fault for fault in wanted if _identity(fault) not in kept]
+    begin = [fault for fault in wanted if _identity(fault) not in kept and not fault.is_lost]
     end = [fault.id for fault in present if _identity(fault) not in kept]
     return change(run_dir, Change(begin=begin, end=end)) if begin or end else Outcome()
 
@@ -66,9 +66,21 @@ def _identity(fault: Fault) -> object:
 
 
 def warnings_about(ended: Iterable[Fault], errors: Iterable[str] = ()) -> list[str]:
-    """Return a warning for each of these faults that has met no traffic, and for each error."""
-    texts = [did_not_fire(fault) for fault in ended if not fault.has_fired]
+    """Return a warning for each of these faults that was lost or has met no traffic, and for each error."""
+    texts = []
+    for fault in ended:
+        if fault.is_lost:
+            texts.append(was_lost(fault))
+        elif not fault.has_fired:
+            texts.append(did_not_fire(fault))
     return [f"WARNING: {text}" for text in (*texts, *errors)]
+
+
+def was_lost(fault: Fault) -> str:
+    return (
+        f"{fault.kind} WAS LOST: the applications' proxy has ended, and the addresses of {fault.application} with it. "
+        f"See the cluster's supervisor.log. `dkv-harness app {fault.application}` prints new ones"
+    )
 
 
 def did_not_fire(fault: Fault) -> str:

@@ -27,11 +27,14 @@ class Fault(msgspec.Struct):
     is_block: bool = False
     has_fired: bool = False
     """Whether it has met any traffic."""
+    is_lost: bool = False
+    """Whether the proxy's process has ended while it had this fault."""
 
     @property
     def label(self) -> str:
         nodes = "all nodes" if self.nodes is None else ",".join(self.nodes)
-        return _LABELS[self.kind].format(application=self.application, nodes=nodes, delay=DELAY.show(self.delay_s))
+        label = _LABELS[self.kind].format(application=self.application, nodes=nodes, delay=DELAY.show(self.delay_s))
+        return f"LOST when the applications' proxy ended: {label}" if self.is_lost else label
 
     def covers(self, application: str, node: str) -> bool:
         return application == self.application and (self.nodes is None or node in self.nodes)
@@ -48,7 +51,7 @@ def replaced_by(new: Fault, active: Sequence[Fault], members: Sequence[str]) -> 
         others = tuple(node for node in nodes if not new.covers(new.application, node))
         if others != nodes:
             replaced.append(old)
-            if others:
+            if others and not old.is_lost:
                 remains.append(msgspec.structs.replace(old, nodes=others))
     return replaced, remains
 

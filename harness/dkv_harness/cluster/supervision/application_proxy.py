@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from dkv_harness.cluster.applications import proxy
@@ -15,12 +15,16 @@ from dkv_harness.cluster.processes.child_process import ChildProcess
 
 
 class ApplicationProxy:
-    """Starts the process. Changes and outcomes are passed on as JSON documents."""
+    """Starts the process. Changes and outcomes are passed on as JSON documents.
 
-    def __init__(self, run_dir: RunDir) -> None:
+    If the process ends, its faults are lost. They stay listed as such until a change ends them, so that the user hears
+    of it. ``lost`` are those of an earlier process.
+    """
+
+    def __init__(self, run_dir: RunDir, lost: Sequence[dict[str, Any]] = ()) -> None:
         self._child = ChildProcess("the applications' proxy", proxy.serve, proxy.Job(str(run_dir.path)))
         self._asking = asyncio.Lock()
-        self._faults: list[dict[str, Any]] = []
+        self._faults = [*lost]
 
     @property
     def is_running(self) -> bool:
@@ -29,7 +33,9 @@ class ApplicationProxy:
     @property
     def faults(self) -> list[dict[str, Any]]:
         """The faults after the last change. They are kept here so that no status has to wait for a busy proxy."""
-        return self._faults if self.is_running else []
+        if self.is_running:
+            return self._faults
+        return [{**fault, "is_lost": True} for fault in self._faults]
 
     def follow_nodes(self, roster: Roster, running: Collection[str]) -> None:
         self._child.send(destinations(roster, running))
@@ -37,11 +43,28 @@ class ApplicationProxy:
     async def change(self, change: dict[str, Any]) -> dict[str, Any]:
         """Return the outcome of a change. Raises ChildLost."""
         async with self._asking:
-            self._child.send(change)
-            await self._child.drain()
-            outcome: dict[str, Any] = await self._child.receive_async(dict, ANSWER_S)
-        self._faults = outcome["active"]
+            if self.is_running:
+                outcome = await self._ask(change)
+                lost = [fault for fault in self._faults if fault["is_lost"]]
+            else:
+                outcome = _without_process(change)
+                lost = self.faults
+            for fault in lost:
+                is_ended = fault["id"] in change["end"] and not outcome["refusal"]
+                outcome["ended" if is_ended else "active"].append(fault)
+            self._faults = outcome["active"]
+        return outcome
+
+    async def _ask(self, change: dict[str, Any]) -> dict[str, Any]:
+        self._child.send(change)
+        await self._child.drain()
+        outcome: dict[str, Any] = await self._child.receive_async(dict, ANSWER_S)
         return outcome
 
     def end(self) -> None:
         self._child.end()
+
+
+def _without_process(change: dict[str, Any]) -> dict[str, Any]:
+    refusal = "the applications' proxy has ended, so nothing was done" if change["begin"] else ""
+    return {"active": [], "ended": [], "refusal": refusal}

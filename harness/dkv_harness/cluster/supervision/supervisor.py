@@ -180,16 +180,20 @@ class Supervisor:
 
     async def _applications(self, request: Request) -> Request:
         """Pass ``change`` on to the applications' proxy. The first application starts that process."""
-        if self._proxy is not None and not self._proxy.is_running:
-            _log("the applications' proxy has ended, and their addresses with it")
-            self._proxy.end()
-            self._proxy = None
-        if self._proxy is None and request["change"]["application"] and not self._is_going_down:
-            from dkv_harness.cluster.supervision.application_proxy import ApplicationProxy  # Most clusters need none.
-
-            self._proxy = ApplicationProxy(self._run_dir)
-            self._tell_proxy()
+        is_running = self._proxy is not None and self._proxy.is_running
+        if not is_running and request["change"]["application"] and not self._is_going_down:
+            self._start_proxy()
         return await self._proxy.change(request["change"]) if self._proxy else {}
+
+    def _start_proxy(self) -> None:
+        from dkv_harness.cluster.supervision.application_proxy import ApplicationProxy  # Most clusters need none.
+
+        former = self._proxy
+        self._proxy = ApplicationProxy(self._run_dir, former.faults if former else ())
+        self._tell_proxy()
+        if former is not None:
+            _log("the applications' proxy had ended, and their addresses with it")
+            former.end()
 
     def _tell_proxy(self) -> None:
         """Tell the applications' proxy, if there is one, which nodes are members and which run."""
