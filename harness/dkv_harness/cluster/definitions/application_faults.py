@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 
-from dkv_harness.cluster.definitions.arguments import APPLICATION, DELAY, SELECTOR
+from dkv_harness.cluster.definitions.arguments import APPLICATION, DELAY, SELECTOR, parse_duration
 from dkv_harness.cluster.definitions.definition import Definition, Form, Interface
 
 _ABSENT = {
     Interface.FIXTURE: "it is a method of `cluster.application(name)`",
     Interface.CHAOS: "chaos runs no application of the user's",
 }
+_DELAY = replace(DELAY, parse=partial(parse_duration, cut="app-cut"))
 _WHERE = "APP is a name that was given to `dkv-harness app`. The default SELECTOR is all, which includes later nodes."
 
 
@@ -29,13 +31,13 @@ class ApplicationFault(Definition):
 
     @property
     def forms(self) -> tuple[Form, ...]:
-        delay = (DELAY,) if self.has_delay else ()
+        delay = (_DELAY,) if self.has_delay else ()
         return (APPLICATION, *delay), (APPLICATION, SELECTOR, *delay)
 
     def read(self, words: Sequence[str]) -> tuple[str, str, float]:
         """Split a command's arguments into the application, the selector and the delay. Raises UsageError."""
         application, *others = words
-        delay_s = DELAY.parse(others.pop()) if self.has_delay else 0.0
+        delay_s = _DELAY.parse(others.pop()) if self.has_delay else 0.0
         return application, others[0] if others else "all", delay_s
 
 
@@ -49,7 +51,9 @@ CUT = ApplicationFault(
 SLOW = ApplicationFault(
     "app-slow",
     "web leader 100ms",
-    f"Delay an application's links to nodes.\n\nA round trip grows by twice the DELAY. 0ms or `heal` ends it. {_WHERE}",
+    "Delay an application's links to nodes.\n\n"
+    "A round trip grows by twice the DELAY. A new connection's handshake takes one more round trip, or two with TLS. "
+    f"0ms or `heal` ends it. {_WHERE}",
     has_delay=True,
     label="{application}'s links to {nodes} are slower by {delay} each way",
 )

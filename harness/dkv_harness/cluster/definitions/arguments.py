@@ -50,13 +50,13 @@ class Quantity:
         return True
 
 
-def parse_duration(text: str) -> float:
-    """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
+def parse_duration(text: str, cut: str = "partition") -> float:
+    """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError. ``cut`` is the command to advise for a long one."""
     seconds = seconds_in(text, needs_unit=True)  # A bare 50 is more likely meant as milliseconds than as seconds.
     if math.isnan(seconds):
         raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")
     if seconds > DELAY_S_MAX:
-        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: use `partition` to cut a link")
+        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: use `{cut}` to cut a link")
     return seconds
 
 

@@ -6,6 +6,7 @@ import pytest
 from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.applications.faults import Fault, LinkFaults, replaced_by
 from dkv_harness.cluster.definitions.application_faults import APPLICATION_FAULTS, SLOW
+from dkv_harness.errors import UsageError
 from dkv_harness.experiment.event_list import check_names, parse_events
 from dkv_harness.fixtures.application import Application
 
@@ -66,3 +67,10 @@ def test_each_fault_is_a_command_an_event_and_a_method(definition, selector):
 def test_wrong_events_are_refused(text):
     with pytest.raises(ValueError, match="app-"):
         check_names(parse_events(text), [*MEMBERS])
+
+
+def test_a_delay_that_is_too_long_advises_the_applications_cut():
+    with pytest.raises(UsageError, match="use `app-cut`"):
+        SLOW.read(["web", "61s"])
+    with pytest.raises(UsageError, match="use `app-cut`"):
+        SLOW.forms[0][-1].fits("61s")
