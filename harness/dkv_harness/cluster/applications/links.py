@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -50,9 +50,14 @@ def destinations(roster: Roster, running: Collection[str]) -> list[Destination]:
 
 
 class Links:
-    """The links of the application ``name``. It needs a running event loop. ``run_dir`` has the certificates."""
+    """The links of the application ``name``. It needs a running event loop. ``run_dir`` has the certificates.
 
-    def __init__(self, name: str, run_dir: RunDir) -> None:
+    ``look_up`` returns the present nodes, and is called when a reply names an unknown one. It is for an owner that does
+    not hear of joins, and so cannot call ``follow_nodes`` in time.
+    """
+
+    def __init__(self, name: str, run_dir: RunDir, look_up: Callable[[], Sequence[Destination]] = tuple) -> None:
+        self._look_up = look_up
         self._name = name
         self._run_dir = run_dir
         self._links: dict[str, Link] = {}
@@ -71,16 +76,14 @@ class Links:
         current = {node.address: node for node in nodes}
         for address, link in self._links.items():
             link.follow_node(current.get(address, Destination(link.node.name, address)))
-        for address, node in current.items():
-            if address not in self._links:
-                self._links[address] = Link(node, self._run_dir, self._translate)
+        self._add_links(current.values())
         self.follow_faults(self._faults)
 
     def follow_faults(self, faults: Sequence[Fault]) -> None:
         """Give the links exactly those of these faults that are the application's."""
         self._faults = faults
         for link in self._links.values():
-            link.follow_faults([fault for fault in faults if fault.covers(self._name, link.node.name)])
+            self._give_faults(link)
 
     @contextmanager
     def cut(self) -> Iterator[None]:
@@ -96,7 +99,20 @@ class Links:
         for link in self._links.values():
             link.close()
 
+    def _add_links(self, nodes: Iterable[Destination]) -> None:
+        for node in nodes:
+            if node.address not in self._links:
+                link = Link(node, self._run_dir, self._translate)
+                self._links[node.address] = link
+                self._give_faults(link)
+
+    def _give_faults(self, link: Link) -> None:
+        link.follow_faults([fault for fault in self._faults if fault.covers(self._name, link.node.name)])
+
     def _translate(self, address: str) -> str:
+        if address not in self._links:
+            with suppress(OSError, Refused):  # No descriptor is left.
+                self._add_links(self._look_up())
         if address not in self._links:
             self.untranslated = address
             raise Untranslatable(address)

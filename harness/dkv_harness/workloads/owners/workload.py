@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from dkv.client import AsyncClient, Client, DkvError
-from dkv_harness.cluster.applications.links import Links, destinations
+from dkv_harness.cluster.applications.links import Destination, Links, destinations
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.plan.plan import Plan
@@ -238,10 +238,15 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
     def bearer_of(token: str) -> AsyncClient:
         return AsyncClient(addresses, CLIENT_TIMEOUT_S, token=token, ca=user.ca)
 
+    def present_nodes() -> list[Destination]:
+        roster = system.roster
+        return destinations(roster, running=roster.names)  # A link finds out by itself that its node is down.
+
     @asynccontextmanager
     async def proxied(kind: type[Client | AsyncClient], node: str) -> AsyncIterator[tuple[EitherClient, Links]]:
-        with closing(Links("holder", system.run_dir)) as links:  # They carry too little to need the proxy's process.
-            links.follow_nodes(destinations(system.roster, running=system.nodes))
+        links = Links("holder", system.run_dir, present_nodes)  # They carry too little to need the proxy's process.
+        with closing(links):
+            links.follow_nodes(present_nodes())
             if node not in links.addresses:  # It has just left.
                 raise Inconclusive
             client = EitherClient(kind([links.addresses[node]], CLIENT_TIMEOUT_S, token=user.token, ca=user.ca))
