@@ -128,7 +128,9 @@ class Clients:
     async def _write(self, kind: str, commands: list[Command]) -> list[Result]:
         has_id = self._rng.random() < 0.6 and all(command.op is not Op.GET for command in commands)
         request = self.request(commands, has_id=has_id)
-        if has_id and self._rng.random() < 0.2:  # An impatient client, whose attempts overlap.
+        is_impatient = has_id and self._rng.random() < 0.2  # Its attempts overlap.
+        # A small table may forget the id before the slower attempt. Only during faults is that refusal accepted.
+        if is_impatient and (self._world.is_stormy or request.mark is None):
             self._world.spawn(self._send_again(request))
         try:
             results = await self.send(request)
