@@ -177,9 +177,9 @@ jobs:
       - run: python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
       - name: Node, client, up and its verbs, Locust, the fixture and chaos
         run: >-
-          .venv/bin/python -m pytest tests/system/test_portable.py tests/dkv/runtime/test_linux.py tests/harness/runtime/test_signals.py
+          .venv/bin/python -m pytest tests/system/harness_commands/test_portable.py tests/dkv/runtime/test_linux.py tests/harness/runtime/test_signals.py
           tests/harness/cli/test_processes.py tests/harness/fixtures
-          tests/system/test_chaos.py tests/loadtests
+          tests/system/chaos/test_chaos.py tests/loadtests
 
   night:
     if: github.event_name != 'push' && github.event_name != 'pull_request'

@@ -1,4 +1,4 @@
-"""The counts that nodes report in their status. Real nodes' logs are in ``tests/system/test_episodes.py``."""
+"""The counts that nodes report in their status. Real nodes' logs are in ``tests/system/chaos/test_episodes.py``."""
 
 from dkv_harness.experiment.rare_states import StatusCounts
 from dkv_harness.survey.status import NodeStatus

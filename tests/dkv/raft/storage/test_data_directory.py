@@ -1,6 +1,6 @@
 """The data directory: made for good, and refused in one sentence where a node could not work in it.
 
-What needs another user's files is tried with real processes: ``tests/system/test_node``.
+What needs another user's files is tried with real processes: ``tests/system/nodes/test_node``.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from tests.system.processes import PATIENCE_S, Process, cluster, leading
 pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).parent / "libraries"
-MANUAL = (Path(__file__).parents[2] / "dkv" / "docs" / "http-guide.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "dkv" / "docs" / "http-guide.md").read_text()
 TEXT = "grün 绿 🟢 \u2028 \x85"
 COMMANDS = {
     **{name: [sys.executable, "caller.py", name] for name in ("requests", "httpx", "urllib", "curl")},

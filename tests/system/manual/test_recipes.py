@@ -21,7 +21,7 @@ from tests.system.processes import PATIENCE_S, Process, eventually
 
 pytestmark = pytest.mark.slow
 
-OPENING, *RECIPES = (Path(__file__).parents[2] / "dkv" / "docs" / "recipes.md").read_text().split("\n## ")
+OPENING, *RECIPES = (Path(__file__).parents[3] / "dkv" / "docs" / "recipes.md").read_text().split("\n## ")
 CODE = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 

@@ -58,7 +58,7 @@ def test_rough_callers_raise_no_alarm_about_a_sound_node(tmp_path, workload):
 @pytest.fixture
 def planted(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(f"from tests.rough.planted import plant\nplant({str(tmp_path)!r})\n")
-    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{Path(__file__).parents[2]}", prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{Path(__file__).parents[3]}", prepend=os.pathsep)
 
 
 def call_until_closed(soak, port):

@@ -138,7 +138,7 @@ def test_the_json_user_gives_the_token_only_to_the_clusters_addresses(testbed: T
     testbed.healthy()
     follower = next(address for address in testbed.addresses if address != testbed.survey().leader.rest)
     (tmp_path / "more.py").write_text(AFTER % "env.stats.get('kv:set', 'POST').num_requests")
-    example = Path(__file__).parents[2] / "loadtests" / "kv_json.py"
+    example = Path(__file__).parents[3] / "loadtests" / "kv_json.py"
     command = (*LOCUST, "-f", f"{example},more.py", "--headless", "--dkv-run-dir", str(testbed.run_dir.path))
     for host in ((), ("-H", f"https://{follower}")):
         code, out = run(tmp_path, *command, *host)

@@ -20,7 +20,7 @@ from tests.system.chaos_command import chaos
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
-STORE = shlex.join([sys.executable, str(Path(__file__).parents[1] / "harness/systems/maelstrom_store.py")])
+STORE = shlex.join([sys.executable, str(Path(__file__).parents[2] / "harness/systems/maelstrom_store.py")])
 """n1 keeps all data, and the other nodes pass requests on to it."""
 OPTIONS = {"n": 2, "system": "maelstrom", "node_command": STORE, "port_offset": int(PORT_OFFSET)}
 PATIENCE_S, DELAY_S = 60.0, 0.1

@@ -24,7 +24,7 @@ from tests.harness.command import PORT_OFFSET
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
-TUTORIAL = Path(__file__).parents[2] / "harness" / "docs" / "tutorial"
+TUTORIAL = Path(__file__).parents[3] / "harness" / "docs" / "tutorial"
 SYSTEM = "tiny_adapter:Tiny"
 
 

@@ -22,7 +22,7 @@ from tests.system.chaos_command import TIMEOUT_S, chaos
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 THEIRS = """
 import pytest
 

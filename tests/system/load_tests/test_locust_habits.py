@@ -331,7 +331,7 @@ node.main()
 def test_a_run_that_lost_a_write_is_red_although_no_request_failed(tmp_path: Path) -> None:
     (tmp_path / "forgetful.py").write_text(FORGETFUL)
     command = shlex.join([sys.executable, str(tmp_path / "forgetful.py"), "serve"])
-    testbed = Testbed(tmp_path / "run", command, {"PYTHONPATH": str(Path(__file__).parents[2])})
+    testbed = Testbed(tmp_path / "run", command, {"PYTHONPATH": str(Path(__file__).parents[3])})
     flags = "--headless --only-summary --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1 --dkv-require failures=0"
     more = ("--dkv-events", "at 2s heal", "--dkv-run-dir", str(testbed.run_dir.path))
     try:
