@@ -16,7 +16,7 @@ class Ending(StrEnum):
     RUN_TIME = "run time"
     EVENTS = "list of events"
     SEARCH = "search for the limit"
-    RATE_RAMP = "ramp of --dkv-rate"
+    RATE_RAMP = "ramp of the rate"
     SHAPE = "load shape"
     LOCUSTFILE = "locustfile"
     STOPPED = "stopped"

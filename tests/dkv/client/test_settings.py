@@ -162,7 +162,7 @@ def test_the_manuals_examples_pass_mypy_and_slips_do_not(tmp_path):
     (tmp_path / "slips.py").write_text(SLIPS)
     for page in ("README.md", *(f"dkv/docs/{name}.md" for name in ("python-client", "recipes"))):
         blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
-        blocks = [block for block in blocks if not block.startswith("def test_")]  # Tests have no types.
+        blocks = [block for block in blocks if "def test_" not in block]  # Tests have no types.
         (tmp_path / f"{Path(page).stem.replace('-', '_')}.py").write_text("\n".join(blocks))
     command = [sys.executable, "-m", "mypy", "--follow-imports=silent", f"--cache-dir={tmp_path}/cache"]
     found = subprocess.run([*command, *tmp_path.glob("*.py")], cwd=ROOT, capture_output=True, text=True).stdout

@@ -60,6 +60,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
         rolled = run(harness, "roll")
         assert all(part in rolled for part in ("started n1", "started n2", "skipped n3"))
 
+        client.transfer("n1")
         client.remove("n2")
         run(harness, "down")
         assert "skipped n2" in run(harness, "up", "-d")

@@ -66,7 +66,8 @@ def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_p
 
 
 def test_the_python_client_connects_before_the_measured_time_too(testbed: Testbed, tmp_path: Path) -> None:
-    testbed.up(1)
+    testbed.up(2)
+    testbed.verb("slow-link", "all", "20ms")  # The client dials only for gets that overlap.
     flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-keys 9 --dkv-client Client --dkv-rate 1000"
     _, out = load(tmp_path, flags, CONNECTED + AFTER % "env.dkv._course.measured_s")
     assert int(re.findall(r"connections: (\d+)", out)[0]) >= 20, out  # The probe of the latency opens ten at most.
