@@ -399,7 +399,9 @@ class Handover:
     def wait_for_queue(self, caught_up: Collection[NodeId], now: float) -> None:
         """Extend an operator's transfer. Call while entries are in flight, with the voters that have caught up."""
         transfer = self._transfer
-        if transfer is None or not caught_up or transfer.target not in (None, *caught_up):
+        if transfer is None or not caught_up:
+            return
+        if transfer.target is not None and transfer.target not in caught_up:
             return
         waited_s = now - transfer.began_at
         extended = min(now + waited_s + self._options.election_timeout_max_s, transfer.drain_until)
