@@ -138,9 +138,11 @@ class LinkComparison:
     ) -> float | None:
         """Return since when a peer has been faster, once that is proven, and otherwise None.
 
-        Call for each sample. ``round_trip_s`` is that to a majority, by each link's slowest recent ping.
+        Call for each sample. ``round_trip_s`` is that to a majority, by each link's slowest recent ping. It only
+        begins a comparison, because a ping is quick if it happens to leave just before the next batch of entries.
         """
-        if writes and round_trip_s >= OVERDUE_S and not _is_mostly_one(writes):
+        is_comparing = self._slower_from < NEVER
+        if writes and (is_comparing or round_trip_s >= OVERDUE_S) and not _is_mostly_one(writes):
             self._full_at = now
         if now - self._full_at > FULL_GAP_S or peer_bytes_per_s <= FASTER_FACTOR * self.bytes_per_s:
             self._slower_from = NEVER

@@ -83,6 +83,15 @@ def test_a_full_link_is_slower_than_one_that_carries_much_more(sizes_bytes, roun
     assert found == [0 if is_slower and now >= 5 else None for now in range(10)]
 
 
+@pytest.mark.parametrize(("writes_end_at", "expected"), [(99, 0), (2, None)])
+def test_quick_pings_do_not_end_a_comparison_while_writes_are_overdue(writes_end_at, expected):
+    comparison = LinkComparison(0)
+    for now in range(6):
+        writes = [awaited(now - 1, 100), awaited(now - 1, 100)] if now < writes_end_at else []
+        since = comparison.slower_since(writes, 1.0 if now == 0 else 0.2, 3000, now)
+    assert since == expected
+
+
 def gets_stuck(rule, since, timeout_s=5.0):
     """Return whether the node resigns, if writes time out that it proposed at ``since``."""
     assert not rule.should_resign(None, since)
