@@ -73,13 +73,17 @@ def test_work_after_an_interrupted_read_is_no_trouble(node: Node) -> None:
         assert watch.trouble is before
 
 
+def poll_until_trouble(watch) -> None:
+    for _ in range(POLLS_MAX):
+        poll(watch)
+        if watch.trouble is not None:
+            break
+        time.sleep(LATE_S / 4)
+
+
 def test_short_reads_at_a_silent_node_report_trouble(node: Node) -> None:
     with Client(node[0], PATIENCE_S) as client, client.watch() as watch:
-        for _ in range(POLLS_MAX):
-            poll(watch)
-            if watch.trouble is not None:
-                break
-            time.sleep(LATE_S / 4)
+        poll_until_trouble(watch)
         assert "has sent nothing" in str(watch.trouble)
 
 
@@ -87,11 +91,7 @@ def test_short_reads_that_never_get_a_new_stream_report_trouble(node: Node) -> N
     address, accepted = node
     with Client(address, PATIENCE_S) as client, client.watch() as watch:
         accepted.result().close()  # The node accepts no other connection.
-        for _ in range(POLLS_MAX):
-            poll(watch)
-            if watch.trouble is not None:
-                break
-            time.sleep(LATE_S / 4)
+        poll_until_trouble(watch)
         assert "has sent nothing" in str(watch.trouble)
 
 
