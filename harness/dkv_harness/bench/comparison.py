@@ -53,18 +53,22 @@ FAILOVER = "failover"
 EVENT = "event "
 """FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
 EVENT_FACTOR = 2.0
+RECOVERY = "recovery_ms"
+RECOVERY_UNIT = "ms to recover"
 EVENT_FIGURES = {
     "stall_ms": ("ms stall", 250.0),
     "slow_per_cent": ("% slow", 10.0),
-    "recovery_ms": ("ms to recover", 2_000.0),
+    RECOVERY: (RECOVERY_UNIT, 2_000.0),
 }
 """Maps each compared result of an event, such as ``kill leader``, to its unit and its margin.
 
 An event happens once per round, so there is no confidence interval. Two values differ if one is more than EVENT_FACTOR
 times the other and also exceeds it by the margin. The factor is 2 because election timeouts are drawn from T to 2T. The
 margins allow for a busy machine, which adds 0.1 s to a stall and makes a few per cent of the requests slow. One such
-hiccup postpones a recovery by up to two seconds, which is that margin.
+pause postpones a recovery by up to two seconds, which is that margin.
 """
+CLOSE_RECOVERY_DEFINITIONS = {3, 4}
+"""Those of 0.15 and 0.16. Their recoveries cannot be judged, but a baseline of 0.15 stays valid for all else."""
 QUIET_MARGIN_MS = 10.0
 """The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
@@ -229,6 +233,8 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
         return f"possibly a regression, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if _have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
+    if _have_close_recovery_definitions(a, b):
+        rows = [row for row in rows if row.unit != RECOVERY_UNIT]
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
         return (
             f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
@@ -407,7 +413,15 @@ def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Comp
 
 def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
     """Whether these manifests, or these rows of events, have a figure by different definitions."""
-    return len({record.get(DEFINITIONS, {}).get(figure, 1) for record in records}) > 1
+    return len(_definitions(figure, records)) > 1
+
+
+def _definitions(figure: str, records: Sequence[Mapping[str, Any]]) -> set[int]:
+    return {record.get(DEFINITIONS, {}).get(figure, 1) for record in records}
+
+
+def _have_close_recovery_definitions(a: Recording, b: Recording) -> bool:
+    return _definitions(RECOVERY, [row.cost for row in a.events + b.events]) == CLOSE_RECOVERY_DEFINITIONS
 
 
 Systems = Mapping[str, Sequence[Sample]]
@@ -515,7 +529,7 @@ def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
 
     A recovery is measured against its own run's quiet p99, so it also grows if that happened to be low.
     """
-    if figure != "recovery_ms" or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
+    if figure != RECOVERY or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
         return False
     medians = ([table.median(number, system, "p50_ms", kind) or 0 for table, number in (a, b)] for kind in KINDS)
     return not any(whole_runs.differ(*both) for both in medians)
@@ -589,6 +603,8 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
         if not (a.results and b.results):
             yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
+    if _have_close_recovery_definitions(a, b):
+        yield "Recovery is shown but not judged: dkv 0.16 measures it differently. Repeat the older run to judge it."
     yield from _of_run("A", a)
     yield from _of_run("B", b)
     speeds = machine.bare_rate(a), machine.bare_rate(b)

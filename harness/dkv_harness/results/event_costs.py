@@ -121,6 +121,7 @@ class Cost:
     """The normal latency, if this is the quiet window and has successes."""
     is_incomplete: bool = False
     """Whether some of the window's requests are missing from this row. No requirement holds on such a row."""
+    p50_ms: float | None = None
 
     @property
     def stalled(self) -> str:
@@ -207,7 +208,7 @@ def numbered(rows: Sequence[Cost]) -> list[tuple[int, Cost]]:
 def _cost(
     window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float | None, quiet: Cost | None
 ) -> Cost:
-    counts = WindowCounts(recoveries(window, quiet))
+    counts = WindowCounts(recoveries(quiet))
     counts.add(own)
     longest = LongestStalls()
     for request, stall_s in zip(own, stalls_s, strict=True):
@@ -215,22 +216,23 @@ def _cost(
     return with_stalls(row_of(window, counts, rate_per_s, is_quiet=quiet is None), longest)
 
 
-def recoveries(window: EventWindow, quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
+def recoveries(quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
     """Return what finds a window's recovery, and that of the median of each kind, as far as there is a baseline."""
     found: dict[Kind, recovery.Recovery] = {}
     if quiet is None:
         return found
     if quiet.normal:
-        found[None] = recovery.Recovery(window.at_s, quiet.normal, DISTURBED_SHARE)
+        found[None] = recovery.Recovery(quiet.normal, DISTURBED_SHARE)
     for is_write, usual in ((True, quiet.writes), (False, quiet.reads)):
         if usual and usual.p50_ms:
-            found[is_write] = recovery.Recovery(window.at_s, recovery.Normal(usual.p50_ms / 1e3, {}), 0.5)
+            found[is_write] = recovery.Recovery(recovery.Normal(usual.p50_ms / 1e3, {}), 0.5)
     return found
 
 
 def row_of(window: EventWindow, counts: WindowCounts, rate_per_s: float | None, *, is_quiet: bool) -> Cost:
     """Return the row of a finished window. ``with_stalls`` completes it, since a stall can outlast its window."""
-    disturbances = counts.finish(window.to_s or math.inf) if counts.requests else {}
+    command_end_s = max(window.at_s, window.done_s)
+    disturbances = counts.finish(command_end_s, window.to_s or math.inf) if counts.requests else {}
     recoveries_ms = {
         kind: max(0.0, found.to_s - window.at_s) * 1e3 if found else 0.0 for kind, found in disturbances.items()
     }
@@ -248,7 +250,8 @@ def row_of(window: EventWindow, counts: WindowCounts, rate_per_s: float | None, 
         failures=times.failures,
         error=window.flood_trouble,
         held=counts.held,
-        normal=recovery.normal_of(counts.latest(None)) if is_quiet else None,
+        p50_ms=times.percentile_ms(50),
+        normal=recovery.normal_of(counts.latest(None), had_failures=bool(times.failures)) if is_quiet else None,
     )
 
 
@@ -453,7 +456,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         **plain({name: getattr(row, name) for name in names}),
         "stalled": row.stalled,
         "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
-        DEFINITIONS: {"recovery_ms": 3, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
+        DEFINITIONS: {"recovery_ms": 4, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
         "delayed_by_generator": row.held,
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),

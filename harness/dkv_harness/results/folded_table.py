@@ -142,7 +142,7 @@ class FoldedTable:
         if window.from_s not in self._rows:
             quiet = self._rows.get(self._quiet_from_s)
             baseline = quiet.state if quiet and isinstance(quiet.state, Cost) else None
-            self._rows[window.from_s] = _Row(WindowCounts(event_costs.recoveries(window, baseline), self._rounded_s))
+            self._rows[window.from_s] = _Row(WindowCounts(event_costs.recoveries(baseline), self._rounded_s))
         return self._rows[window.from_s]
 
     def _check_bounds(self, window: EventWindow) -> None:

@@ -1,15 +1,16 @@
 """The definition of a disturbance, whose end is an event's recovery. Pure.
 
 A request is *late* if it failed, or took over twice as long as is normal. Some requests are late without any event, so
-latency is normal while at most a given share of them is. An *episode* is an unbroken time in which it is not.
+latency is normal while at most a given share of them is. If the quiet window had no failure, none is normal. An
+*episode* is an unbroken time in which latency is not normal.
 
-Any program on a shared machine pauses now and then. So once latency has been normal for SETTLED_S, a short episode
-without failures is a *hiccup*, and no part of the disturbance. For example, after a command at 0 s:
+Any program on a shared machine pauses now and then. So once the command has ended and latency has then been normal for
+SETTLED_S, a short episode is a *pause*, and no part of the disturbance. For example, for a command from 0 to 4 s:
 
     episode         counts
-    0.0 to 0.4 s    yes
-    1.0 to 1.2 s    yes, since only 0.6 s were normal
-    3.5 to 3.8 s    no, so the recovery is 1.2 s. With a failure, or if it lasted until 4.6 s, it would count
+    3.0 to 3.4 s    yes, since the command still ran
+    5.0 to 5.2 s    yes, since only 1 s was normal after the command
+    7.5 to 7.8 s    no, so the recovery is 5.2 s. With failures, or if it lasted until 8.6 s, it would count
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ END_S = 1.0
 """Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
 SETTLED_S = 2.0
 """Longer than an election timeout, so that an event's delayed effect still counts."""
-HICCUP_S_MAX = 1.0
+PAUSE_S_MAX = 1.0
 
 
 class Normal(NamedTuple):
@@ -42,6 +43,8 @@ class Normal(NamedTuple):
 
     all_s: float
     by_route_s: Mapping[Route, float]
+    allows_a_failure: bool = True
+    """Whether a single failure can be chance."""
 
     def limit_s(self, request: Request) -> float:
         """Return the latency beyond which this request is late."""
@@ -53,11 +56,11 @@ class Disturbance(NamedTuple):
 
     from_s: float
     to_s: float
-    has_failure: bool
+    failures: int
 
 
-def normal_of(quiet: Sequence[Request]) -> Normal | None:
-    """Return what is normal, given the quiet window's requests in order. Only successes count, so it needs one."""
+def normal_of(quiet: Sequence[Request], *, had_failures: bool) -> Normal | None:
+    """Return what is normal, given the quiet window's latest requests in order. It needs a success."""
     times_s = []
     by_route = defaultdict[Route, list[float]](list)
     for request in quiet:
@@ -66,7 +69,8 @@ def normal_of(quiet: Sequence[Request]) -> Normal | None:
             by_route[request.route].append(request.took_s)
     if not times_s:
         return None
-    return Normal(typical_p99_s(times_s), {route: typical_p99_s(own_s) for route, own_s in by_route.items()})
+    by_route_s = {route: typical_p99_s(own_s) for route, own_s in by_route.items()}
+    return Normal(typical_p99_s(times_s), by_route_s, allows_a_failure=had_failures)
 
 
 def typical_p99_s(times_s: Sequence[float]) -> float:
@@ -79,13 +83,11 @@ def typical_p99_s(times_s: Sequence[float]) -> float:
 class Recovery:
     """Finds the disturbance after a command. It gets a window's requests in order, at once or in parts."""
 
-    def __init__(self, command_s: float, normal: Normal, share: float) -> None:
-        self._command_s = command_s
+    def __init__(self, normal: Normal, share: float) -> None:
         self._normal = normal
         self._share = share
-        self._counted: Disturbance | None = None
-        self._episode: Disturbance | None = None
-        """The latest episode, which may still grow. It ends at a normal slice, once its own requests have ended."""
+        self._episodes: list[Disturbance] = []
+        """The last one may still grow. It ends at a normal slice, once its own requests have ended."""
         self._was_disturbed = False
 
     def add(self, own: Sequence[Request], until_s: float) -> None:
@@ -95,41 +97,40 @@ class Recovery:
             if own[places.start].began_s <= until_s:
                 self._add_slice(lateness.disturbed(places))
 
-    def finish(self, own: Sequence[Request], window_end_s: float) -> Disturbance | None:
+    def finish(self, own: Sequence[Request], command_end_s: float, window_end_s: float) -> Disturbance | None:
         """Judge the last requests, and return the disturbance; None if all was normal."""
         lateness = _Lateness(own, self._normal, self._share, own[-1].began_s if own else 0)
         for places in lateness.slices:
             self._add_slice(lateness.disturbed(places))
-        last_episode_counts = self._end_episode()
-        if self._counted and last_episode_counts and own and lateness.outlasts(window_end_s):
-            return self._counted._replace(to_s=math.inf)
-        return self._counted
+        counted = [*self._without_pauses(command_end_s)]
+        if not counted:
+            return None
+        if counted[-1] is self._episodes[-1] and own and lateness.outlasts(window_end_s):
+            return _joined(counted)._replace(to_s=math.inf)
+        return _joined(counted)
 
     def _add_slice(self, disturbed: Sequence[Request]) -> None:
-        if waits := [Disturbance(each.began_s, each.ended_s, bool(each.code)) for each in disturbed]:
-            if self._episode and (self._was_disturbed or waits[0].from_s <= self._episode.to_s):
-                waits.insert(0, self._episode)
-            else:
-                self._end_episode()
-            self._episode = _joined(waits)
+        if waits := [Disturbance(each.began_s, each.ended_s, 1 if each.code else 0) for each in disturbed]:
+            if self._episodes and (self._was_disturbed or waits[0].from_s <= self._episodes[-1].to_s):
+                waits.insert(0, self._episodes.pop())
+            self._episodes.append(_joined(waits))
         self._was_disturbed = bool(waits)
 
-    def _end_episode(self) -> bool:
-        """Add the latest episode to the disturbance, unless it is a hiccup. Return whether it was added."""
-        episode = self._episode
-        if episode is None:
-            return False
-        normal_from_s = max(self._command_s, self._counted.to_s) if self._counted else self._command_s
-        has_settled = episode.from_s - normal_from_s >= SETTLED_S
-        is_short = episode.to_s - episode.from_s <= HICCUP_S_MAX
-        if has_settled and is_short and not episode.has_failure:
-            return False
-        self._counted = _joined([self._counted or episode, episode])
-        return True
+    def _without_pauses(self, command_end_s: float) -> Iterator[Disturbance]:
+        """Yield the episodes that belong to the disturbance."""
+        failures_max = 1 if self._normal.allows_a_failure else 0
+        normal_from_s = command_end_s
+        for episode in self._episodes:
+            has_settled = episode.from_s - normal_from_s >= SETTLED_S
+            is_short = episode.to_s - episode.from_s <= PAUSE_S_MAX
+            is_pause = has_settled and is_short and episode.failures <= failures_max
+            if not is_pause:
+                normal_from_s = max(normal_from_s, episode.to_s)
+                yield episode
 
 
 def _joined(parts: Sequence[Disturbance]) -> Disturbance:
-    return Disturbance(parts[0].from_s, max(part.to_s for part in parts), any(part.has_failure for part in parts))
+    return Disturbance(parts[0].from_s, max(part.to_s for part in parts), sum(part.failures for part in parts))
 
 
 class _Lateness:
@@ -155,17 +156,24 @@ class _Lateness:
             return True
         first = bisect_right(self._begins_s, self._begins_s[-1] - END_S)
         tail = range(max(0, min(first, end - 2)), end)
-        return bool(self.disturbed(self.slices[-1])) and self._are_many(tail) and self._count(tail) > 1
+        is_tail_late = self._are_many(tail) and self._count(tail) > 1
+        do_failures_last = sum(map(self._is_unusual_failure, tail)) > 1
+        return bool(self.disturbed(self.slices[-1])) and (is_tail_late or do_failures_last)
 
     def disturbed(self, places: range) -> list[Request]:
         """Return the requests of a slice that are late, and not by chance.
 
-        One late request is chance, with two exceptions. A sparse route has its second late request in another slice,
-        and a user that hangs sends no second one.
+        One late request is chance, with three exceptions: a sparse route has its second late request in another slice,
+        a user that hangs sends no second one, and a failure is no chance if the quiet window had none.
         """
         late = [place for place in places if self._is_late[place]]
         is_disturbed = self._are_many(places) and (len(late) > 1 or late[0] in self._in_a_row)
-        return [self._own[place] for place in late if is_disturbed or self._hangs(place)]
+        return [
+            self._own[place] for place in late if is_disturbed or self._is_unusual_failure(place) or self._hangs(place)
+        ]
+
+    def _is_unusual_failure(self, place: int) -> bool:
+        return bool(self._own[place].code) and not self._normal.allows_a_failure
 
     def _hangs(self, place: int) -> bool:
         """Whether a request was late for a whole slice, with too few normal ones during its wait."""

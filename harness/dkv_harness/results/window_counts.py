@@ -123,10 +123,10 @@ class WindowCounts:
         """Return the requests of the last part, after up to LATEST_REQUESTS earlier ones."""
         return self._as_counted(self._latest, kind)
 
-    def finish(self, window_end_s: float) -> dict[Kind, Disturbance | None]:
+    def finish(self, command_end_s: float, window_end_s: float) -> dict[Kind, Disturbance | None]:
         """Return the disturbance of each kind that has a ``Recovery``."""
         return {
-            kind: its_recovery.finish(self._as_counted(self._unjudged, kind), window_end_s)
+            kind: its_recovery.finish(self._as_counted(self._unjudged, kind), command_end_s, window_end_s)
             for kind, its_recovery in self._recoveries.items()
         }
 

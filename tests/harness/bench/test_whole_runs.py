@@ -155,6 +155,19 @@ def test_a_figure_is_not_judged_across_a_change_of_its_definition() -> None:
 
 
 @pytest.mark.parametrize(
+    ("after", "code"), [(killed([5], 0.04), 0), (killed(range(300), 0.02), 0), (killed([5], 1), 1)]
+)
+def test_recovery_of_0_15_is_shown_and_decides_nothing(after: Recording, code: int) -> None:
+    older = killed(range(20), 0.02)
+    for row in older.events:
+        row.cost["definitions"]["recovery_ms"] = 3
+    found = compare(older, after, Random(1))
+    assert [row.verdict for row in found.rows if row.unit == "ms to recover"] == ["not judged"]
+    assert found.exit_code == code
+    assert "Recovery is shown but not judged" in text(found)
+
+
+@pytest.mark.parametrize(
     ("before_us", "after_us", "tolerance", "verdict", "code"),
     [
         (100_000, 145_000, None, "slower, within tolerance", 0),
