@@ -87,7 +87,7 @@ def measure(
     page with plots, and a CSV file.
 
     Options after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require sets the
-    requirement, --dkv-events adds each event's stall and recovery, and -f names your own users.
+    requirement, --dkv-events shows each event's cost beside the undisturbed latency, and -f names your own users.
 
     \b
     Examples:
@@ -96,6 +96,7 @@ def measure(
       dkv-harness measure --vary users=1,8,64
       dkv-harness measure --vary production=no,yes --round-trip 1ms --flush 2ms
       dkv-harness measure --vary round-trip=0,1ms,10ms -- --dkv-events 'kill leader'
+      dkv-harness measure --vary nodes=3,5 --rate 1000 -- --dkv-require 'p99<50ms' --dkv-events 'roll all'
       dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve'
     """
     if len(vary) not in (1, 2):

@@ -1,63 +1,28 @@
-"""Builds the plots of a curve. Pure."""
+"""Builds the plots of a curve's whole rounds, and its overview. Pure."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import product
 
-from dkv_harness.measure import tables
-from dkv_harness.measure.factors import FACTORS, Value
-from dkv_harness.measure.figures import CLUSTER, Curve, Row
-from dkv_harness.measure.files import SEARCH
+from dkv_harness.load.counters.requirement import EACH_EVENT, RATE, STALL
+from dkv_harness.measure import answers, chart_parts, event_charts, tables
+from dkv_harness.measure.chart_parts import Axis, legend_of_doubts, lines, of_rounds, of_window
+from dkv_harness.measure.figures import CLUSTER, QUIET, UNDISTURBED, Curve, Row
 from dkv_harness.results import statistics, wording
-from dkv_harness.results.plots import Curves, Line, Panels, Point
+from dkv_harness.results.plots import Curves, Line, Panels, Requirement
+from dkv_harness.results.record import MARK, MARK_LEGEND
+from dkv_harness.results.statistics import Spread
 
-LOG_RANGE_MIN = 16
-"""An axis is logarithmic if its greatest value is this many times its least."""
-LABEL_GAP_MIN = 0.06
-"""The share of a full-width axis that a tick's label needs."""
 KINDS = {wording.READS: "read_", wording.WRITES: "write_", wording.ALL: ""}
 """The prefix of each kind's columns."""
 PERCENTILES = {"p50": "Median latency", "p99": "p99 latency"}
 PER_S = "requests per second"
-EVENT_PANELS = {
-    "stall_ms": "longest stall, ms",
-    "recovery_ms": "time to recover, ms",
-    "command_ms": "time of the command, ms",
-}
-EVENT_LINES_MAX = 4
-"""The most events in one picture. The commands of more would not fit its legend."""
-
-
-class _Axis:
-    """The x axis. Numbers stand at their values, and anything else evenly spaced in the order of ``--vary``."""
-
-    def __init__(self, rows: Sequence[Row]) -> None:
-        values = list(dict.fromkeys(row.variant.values[0] for row in rows))
-        self.places = {value: value.number for value in values if value.number is not None}
-        if len(self.places) < len(values):
-            self.places = {value: place for place, value in enumerate(values)}
-        least = min(self.places.values())
-        self.is_logarithmic = least > 0 and max(self.places.values()) >= LOG_RANGE_MIN * least
-        self._failed = {row.variant.values[0] for row in rows if row.failures}
-
-    def ticks(self, panels: int = 1) -> tuple[tuple[float, str], ...]:
-        """Return a tick for each value. One that is too close to the last label gets none, unless it has failed."""
-        scaled = {value: math.log(at) if self.is_logarithmic else at for value, at in self.places.items()}
-        gap = panels * LABEL_GAP_MIN * (max(scaled.values()) - min(scaled.values()))
-        ticks = []
-        free_from = -math.inf
-        for value in sorted(scaled, key=scaled.__getitem__):
-            label = ""
-            if scaled[value] >= free_from:
-                label = value.label
-                free_from = scaled[value] + gap
-            if value in self._failed:
-                label += "\nFAILED"
-            ticks.append((self.places[value], label))
-        return tuple(ticks)
+HELD_SHARE_MIN = 0.98
+"""A row has held its rate if this share of it succeeded. The ends of a short round move it by about one per cent."""
+PANELS_MAX = 3
+NOTES_MAX = 6
+"""The most rows whose answers stand below the overview. More would be larger than the picture."""
 
 
 def charts(curve: Curve) -> list[Curves]:
@@ -66,57 +31,62 @@ def charts(curve: Curve) -> list[Curves]:
 
 
 def _charts(curve: Curve) -> Iterator[Curves]:
-    axis = _Axis(curve.rows)
-    factor = curve.factors[0]
-    rounds = f"{tables.pace(curve)}. Medians and ranges of the rounds."
-
-    def chart(stem: str, title: str, unit: str, lines: Sequence[Line], finding: str = rounds) -> Curves:
-        drawn = tuple(line for line in lines if line.points)
-        finding += _legend_of_doubts(drawn)
-        x_label = FACTORS[factor].axis or factor
-        return Curves(stem, f"{title} by {factor}", finding, x_label, unit, axis.ticks(), drawn, axis.is_logarithmic)
-
     if curve.rate_per_s is None:
-        yield chart("rate", "Throughput", PER_S, _lines(curve, axis, "rate_per_s"))
-    yield chart("limit", "Maximum throughput", PER_S, _lines(curve, axis, SEARCH), _searches(curve))
+        yield _chart(curve, "rate", "Throughput", PER_S, lines(curve, of_rounds("rate_per_s")), RATE)
+    yield _chart(curve, "limit", "Maximum throughput", PER_S, lines(curve, _limit), RATE, _searches(curve))
     for percentile, title in PERCENTILES.items():
-        by_kind = {kind: _lines(curve, axis, f"{prefix}{percentile}_ms", kind) for kind, prefix in KINDS.items()}
-        if len(curve.factors) == 1:
-            yield chart(percentile, title, "ms", [line for (line,) in by_kind.values()])
-        else:
-            for kind, prefix in KINDS.items():
-                yield chart(prefix.replace("_", "-") + percentile, f"{title} of {kind}", "ms", by_kind[kind])
-    yield chart("stall", "Longest stall", "ms", _lines(curve, axis, "stall_ms"))
+        yield from _latencies(curve, percentile, title)
+    stalls = _chart(curve, "stall", "Longest stall", "ms", lines(curve, of_rounds("stall_ms")), STALL)
+    if curve.events:
+        stalls = replace(stalls, finding=f"{stalls.finding} {event_charts.listed(curve)}")
+    yield stalls
 
 
-def _lines(curve: Curve, axis: _Axis, column: str, name: str = wording.ALL) -> list[Line]:
-    """Return a line for each value of the second factor, or else one line called ``name``."""
+def _latencies(curve: Curve, percentile: str, title: str) -> Iterator[Curves]:
+    column = f"{percentile}_ms"
+    by_kind = {kind: lines(curve, of_rounds(KINDS[kind] + column), wording.style(kind)) for kind in KINDS}
+    undisturbed = lines(curve, of_window(QUIET, column), replace(wording.SERIES_STYLES[3], label=UNDISTURBED))
+    finding = _of_rounds(curve, "whole rounds, events included" if curve.events else "the rounds")
     if len(curve.factors) == 1:
-        return [Line(name, _points(curve.rows, axis, column))]
-    series: dict[Value, list[Row]] = {}
-    for row in curve.rows:
-        series.setdefault(row.variant.values[1], []).append(row)
-    lines = []
-    for (value, rows), style in zip(series.items(), wording.SERIES_STYLES, strict=False):
-        lines.append(Line(value.title, _points(rows, axis, column), style=replace(style, label=value.title)))
-    return lines
+        drawn = [*(line for (line,) in by_kind.values()), *undisturbed]
+        yield _chart(curve, percentile, title, "ms", drawn, percentile, finding)
+        return
+    for kind, prefix in KINDS.items():
+        stem = prefix.replace("_", "-") + percentile
+        yield _chart(curve, stem, f"{title} of {kind}", "ms", by_kind[kind], "" if prefix else percentile, finding)
+    yield _chart(curve, f"{UNDISTURBED}-{percentile}", f"{title}, {UNDISTURBED},", "ms", undisturbed, percentile)
 
 
-def _points(rows: Sequence[Row], axis: _Axis, column: str) -> tuple[Point, ...]:
-    points = []
-    for row in rows:
-        place = axis.places[row.variant.values[0]]
-        if column != SEARCH:
-            if values := row.spread(column):
-                points.append(Point(place, values, row.is_affected(column)))
-        elif row.limit_per_s:
-            is_doubtful = row.is_limit_affected or row.bottleneck != CLUSTER
-            points.append(Point(place, statistics.spread([row.limit_per_s]), is_doubtful))
-    return tuple(sorted(points, key=lambda point: point.x))
+def _chart(
+    curve: Curve, stem: str, title: str, unit: str, every_line: Sequence[Line], measure: str, finding: str = ""
+) -> Curves:
+    """``measure`` is that of the terms which are drawn as lines."""
+    axis = Axis(curve.rows)
+    drawn = tuple(line for line in every_line if line.points)
+    return Curves(
+        stem,
+        f"{title} by {curve.factors[0]}",
+        (finding or _of_rounds(curve)) + legend_of_doubts(drawn),
+        axis.label,
+        unit,
+        axis.ticks(),
+        drawn,
+        axis.is_logarithmic,
+        requirements=_requirements(curve, measure),
+    )
 
 
-def _legend_of_doubts(lines: Sequence[Line]) -> str:
-    return " Hollow: in doubt." if any(point.is_doubtful for line in lines for point in line.points) else ""
+def _requirements(curve: Curve, measure: str) -> tuple[Requirement, ...]:
+    return chart_parts.requirements(curve, measure, [EACH_EVENT if measure == STALL else None])
+
+
+def _of_rounds(curve: Curve, rounds: str = "the rounds") -> str:
+    return f"{tables.pace(curve)}. Medians and ranges of {rounds}."
+
+
+def _limit(row: Row) -> tuple[Spread | None, bool]:
+    values = statistics.spread([row.limit_per_s]) if row.limit_per_s else None
+    return values, row.is_limit_affected or row.bottleneck != CLUSTER
 
 
 def _searches(curve: Curve) -> str:
@@ -125,53 +95,46 @@ def _searches(curve: Curve) -> str:
 
 
 def overview(curve: Curve, title: str) -> Panels:
-    """Return throughput and latency as one picture."""
-    headings = {"rate": PER_S, "limit": f"limit, {PER_S}"}
-    if len(curve.factors) == 1:
-        headings |= {"p50": "p50, ms", "p99": "p99, ms"}
-    else:
-        headings |= {"read-p50": "p50 of reads, ms", "write-p50": "p50 of writes, ms"}
-    chosen = [chart for chart in charts(curve) if chart.stem in headings]
-    ticks = _Axis(curve.rows).ticks(len(chosen))
-    panels = tuple(replace(chart, y_label=headings[chart.stem], ticks=ticks) for chart in chosen)
-    finding = f"Latency {tables.pace(curve).lower()}."
+    """Return throughput, latency and the cost of events as one picture, above the answer for each row."""
+    headings = {"limit": f"limit, {PER_S}"}
+    if not _has_one_rate(curve):
+        headings["rate"] = PER_S
+    if not curve.events:
+        headings |= _latency_headings(curve)
+    chosen = [replace(chart, y_label=headings[chart.stem]) for chart in charts(curve) if chart.stem in headings]
+    notes = _answers(curve)
+    if curve.events:
+        of_events, remarks = event_charts.for_overview(curve)
+        chosen += of_events[: PANELS_MAX - len(chosen)]
+        notes += remarks
+        title = f"Latency and the cost of events by {' and '.join(curve.factors)}"
+    ticks = Axis(curve.rows).ticks(len(chosen))
+    panels = tuple(replace(chart, ticks=ticks) for chart in chosen)
+    finding = _of_rounds(curve)
     if any(row.limit_per_s for row in curve.rows):
-        finding = f"{_searches(curve)} {finding}"
-    finding += _legend_of_doubts([line for panel in panels for line in panel.lines])
-    return Panels("overview", title, finding, curve.factors[0], panels)
+        finding = f"{_searches(curve)} Latency {tables.pace(curve).lower()}."
+    finding += legend_of_doubts(line for panel in panels for line in panel.lines)
+    return Panels("overview", title, finding, curve.factors[0], panels, tuple(notes))
 
 
-def of_events(curve: Curve) -> Iterator[Panels]:
-    """Yield each event's stall and recovery. Further events, and each value of a second factor, get more pictures."""
-    numbers = list(curve.events)
-    parts = [numbers[first : first + EVENT_LINES_MAX] for first in range(0, len(numbers), EVENT_LINES_MAX)]
-    second_values = dict.fromkeys(row.variant.values[1:] for row in curve.rows)
-    for place, (values, part) in enumerate(product(second_values, parts), 1):
-        rows = [row for row in curve.rows if row.variant.values[1:] == values]
-        panels = tuple(_event_panel(curve, rows, part, column) for column in EVENT_PANELS)
-        lines = [line for panel in panels for line in panel.lines]
-        title = ", ".join(
-            [f"What each event costs the clients, by {curve.factors[0]}", *(each.title for each in values)]
-        )
-        finding = f"{tables.pace(curve)}. Medians and ranges of the rounds.{_legend_of_doubts(lines)}"
-        if any(math.isinf(point.y.high) for line in lines for point in line.points):
-            finding += " No mark: endless."
-        if any(line.points for line in lines):
-            yield Panels("events" if place == 1 else f"events-{place}", title, finding, panels[0].x_label, panels)
+def _answers(curve: Curve) -> list[str]:
+    if len(curve.rows) > NOTES_MAX or not answers.requirement(curve):
+        return []
+    notes = [f"{tables.question(curve)}:", *answers.lines(curve)]
+    return [*notes, MARK_LEGEND] if any(MARK in note for note in notes) else notes
 
 
-def _event_panel(curve: Curve, rows: Sequence[Row], numbers: Sequence[int], column: str) -> Curves:
-    axis = _Axis(rows)
-    lines = []
-    for number, style in zip(numbers, wording.SERIES_STYLES, strict=False):
-        points = [
-            Point(axis.places[row.variant.values[0]], values, row.is_affected("stall_ms"))
-            for row in rows
-            if (values := row.event_spread(number, column))
-        ]
-        points.sort(key=lambda point: point.x)
-        label = f"{number}. {curve.events[number]}"
-        lines.append(Line(label, tuple(points), style=replace(style, label=label)))
-    x_label = FACTORS[curve.factors[0]].axis or curve.factors[0]
-    ticks = axis.ticks(len(EVENT_PANELS))
-    return Curves(column, "", "", x_label, EVENT_PANELS[column], ticks, tuple(lines), axis.is_logarithmic)
+def _latency_headings(curve: Curve) -> dict[str, str]:
+    if len(curve.factors) == 1:
+        return {"p50": "p50, ms", "p99": "p99, ms"}
+    if required := [percentile for percentile in PERCENTILES if _requirements(curve, percentile)]:
+        return {percentile: f"{percentile}, ms" for percentile in required}
+    return {"read-p50": "p50 of reads, ms", "write-p50": "p50 of writes, ms"}
+
+
+def _has_one_rate(curve: Curve) -> bool:
+    """Whether all rows were offered the same rate, and held it."""
+    offered_per_s, *others = {curve.offered_per_s(row) for row in curve.rows}
+    if others or offered_per_s is None:
+        return False
+    return all((row.value("rate_per_s") or 0) >= HELD_SHARE_MIN * offered_per_s for row in curve.rows if row.rounds)

@@ -50,6 +50,7 @@ def measure(
         raise UsageError(f"{out} is not empty, and its results would be mixed with the new ones: choose another --out")
     specs = [variant.spec for variant in variants]
     locust = LocustWords(words, runs.settings(words), variants)
+    curve.terms = locust.terms
     out.mkdir(parents=True, exist_ok=True)
     facts = _facts(curve, fixed, locust.keys)
     for notice in locust.notices():

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from dkv_harness.measure.factors import Variant
+from dkv_harness.load.counters.requirement import Term
+from dkv_harness.measure.factors import RATE_FLAG, Variant
 from dkv_harness.measure.files import SEARCH
 from dkv_harness.results import record, statistics
 from dkv_harness.results.causes import Diagnosis
-from dkv_harness.results.record import Affects, Limit, Result
+from dkv_harness.results.record import Affects, EventResult, Limit, Result
 from dkv_harness.results.statistics import Spread
 
 COMMON_SHARE = 0.5
@@ -49,8 +50,12 @@ COUNTS_BY_KIND = {
 }
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
 """The quantities by their names in the CSV file."""
-OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms"}
+OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms", "p99_ms": "p99 ms"}
 """The quantities of each event, with their headings."""
+QUIET = 0
+"""The number of the window before the first event."""
+UNDISTURBED = "undisturbed"
+"""The name of that window."""
 LIMIT = "limit_per_s"
 RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 ratio", "p99_ms": "p99 ratio"}
 """The quantities whose ratio to the first row is shown, with the headings of those columns."""
@@ -97,11 +102,26 @@ class Row:
         values = [value for value in map(COLUMNS[column].of, self.rounds) if value is not None]
         return statistics.spread(values) if values else None
 
+    def windows(self, number: int) -> list[EventResult]:
+        """Return each round's result of the event with this number in the list, or of the QUIET window."""
+        if number == QUIET:
+            return [run.undisturbed for run in self.rounds if run.undisturbed]
+        return [run.events[number - 1] for run in self.rounds if number <= len(run.events)]
+
     def event_spread(self, number: int, column: str) -> Spread | None:
-        """Return a quantity of OF_EVENTS over the rounds, for the event with this number in the list."""
-        times_ms = [run.events[number - 1].time_ms(column) for run in self.rounds if number <= len(run.events)]
+        """Return one of the times of ``windows`` over the rounds."""
+        times_ms = [window.time_ms(column) for window in self.windows(number)]
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
+
+    def event_median_ms(self, number: int, column: str) -> float:
+        """Return the median of ``event_spread``, or 0."""
+        values = self.event_spread(number, column)
+        return values.median if values else 0
+
+    def missed_in(self, number: int) -> Counter[str]:
+        """Return in how many of these ``windows`` each term was missed."""
+        return Counter(term for window in self.windows(number) for term, held in window.terms.items() if not held)
 
     @property
     def stored_keys(self) -> int | None:
@@ -150,6 +170,12 @@ class Curve:
     cpu_to_try: float | None = None
     """A ``--cpu`` that would leave enough of this machine to Locust."""
     is_complete: bool = False
+    terms: Sequence[Term] = ()
+    """The requirement that the user has given."""
+
+    def offered_per_s(self, row: Row) -> float | None:
+        """Return the rate of a row's rounds, or None if its users keep their own pace."""
+        return self.rate_per_s or row.variant.load_flags.get(RATE_FLAG)
 
     def ratio(self, row: Row, column: str) -> float | None:
         """Return a row's median of a quantity, or its LIMIT, divided by that of the first row; None if one lacks it."""
@@ -170,6 +196,10 @@ class Curve:
         """The commands of the listed events, by their numbers."""
         listed = max((run.events for row in self.rows for run in row.rounds), key=len, default=())
         return {number: event.command for number, event in enumerate(listed, 1)}
+
+    def worst_event(self, row: Row) -> int:
+        """Return the number of the event with the highest p99 in a row. The curve must have events."""
+        return max(self.events, key=lambda number: row.event_median_ms(number, "p99_ms"))
 
     @property
     def factors(self) -> list[str]:

@@ -17,7 +17,7 @@ from dkv.notation import seconds_in
 from dkv_harness import load
 from dkv_harness.errors import UsageError
 from dkv_harness.load.clients import records
-from dkv_harness.load.counters.requirement import RATE
+from dkv_harness.load.counters.requirement import RATE, Term
 from dkv_harness.load.options import flags
 from dkv_harness.measure.factors import KEYS_FLAG, RATE_FLAG, USERS_FLAG, Variant
 
@@ -122,6 +122,11 @@ class LocustWords:
                 "that each round lasts until the events are over"
             )
         return round_s
+
+    @property
+    def terms(self) -> Sequence[Term]:
+        """The requirement of ``--dkv-require``, if one is given."""
+        return self._plan.terms
 
     @property
     def allows_workers(self) -> bool:

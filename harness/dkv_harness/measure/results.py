@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dkv_harness.load.pages import page as pages
 from dkv_harness.load.pages.results import PAGE, PLOTS
-from dkv_harness.measure import charts, tables
+from dkv_harness.measure import answers, charts, event_charts, tables
 from dkv_harness.measure.figures import Curve
 from dkv_harness.measure.files import CSV
 from dkv_harness.results import plots
@@ -27,26 +27,40 @@ def write_csv(out: Path, curve: Curve) -> None:
 
 
 def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
-    """Write the page, each of its plots as a file too, and their overview. ``facts`` describe the set-up."""
+    """Write the page, and each of its plots as a file too. ``facts`` describe the set-up."""
     title = f"Throughput and latency by {' and '.join(curve.factors)}"
     every_table = tables.overall(curve), tables.by_kind(curve), tables.by_event(curve)
     grids = "".join(pages.grid(cells) for cells in every_table if cells)
+    (out / PLOTS).mkdir(exist_ok=True)
+    overview = charts.overview(curve, title)
     parts = [
         f'<header class="dkv"><h1>{title}</h1></header>',
+        _answer(curve),
+        _picture(out, overview) if overview.panels else "",
         pages.banner("FAILED", tables.failures(curve)),
         pages.banner("Warning", tables.warnings(curve), pages.AMBER),
         f'<div class="dkv">{grids}{pages.paragraphs(tables.remarks(curve))}</div>',
     ]
-    (out / PLOTS).mkdir(exist_ok=True)
-    drawn: list[plots.Chart] = [*charts.of_events(curve), *charts.charts(curve)]
-    for chart in drawn:
-        image = plots.svg(chart)
-        write_atomically(out / PLOTS / f"{chart.stem}.svg", image.encode())
-        parts.append(pages.picture(chart.title, image))
-    joined = charts.overview(curve, title)
-    if joined.panels:
-        write_atomically(out / PLOTS / f"{joined.stem}.svg", plots.svg(joined).encode())
+    of_events = [_picture(out, chart) for chart in event_charts.pictures(curve)]
+    if not event_charts.fit_the_overview(curve):
+        parts += of_events
+    parts += [_picture(out, chart) for chart in charts.charts(curve)]
     write_atomically(out / PAGE, pages.document(title, [*parts, _links(curve)], facts).encode())
+
+
+def _answer(curve: Curve) -> str:
+    lines = answers.lines(curve)
+    if not lines:
+        return ""
+    colour = pages.RED if any(row.failures for row in curve.rows) else pages.GREEN
+    return pages.banner(tables.question(curve), lines, colour)
+
+
+def _picture(out: Path, chart: plots.Chart) -> str:
+    """Write a plot's file, and return its markup for the page."""
+    image = plots.svg(chart)
+    write_atomically(out / PLOTS / f"{chart.stem}.svg", image.encode())
+    return pages.picture(chart.title, image)
 
 
 def _links(curve: Curve) -> str:

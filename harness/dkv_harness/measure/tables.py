@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from dkv_harness.measure.factors import RATE_FLAG
+from dkv_harness.measure import answers, merging
 from dkv_harness.measure.figures import (
     CLUSTER,
     COLUMNS,
@@ -14,7 +14,9 @@ from dkv_harness.measure.figures import (
     LIMIT,
     OF_EVENTS,
     OVERALL,
+    QUIET,
     RATIOS,
+    UNDISTURBED,
     Curve,
     Row,
 )
@@ -48,7 +50,7 @@ def _ratio_cells(curve: Curve, row: Row) -> dict[str, str]:
     cells = {}
     for column, heading in RATIOS.items():
         ratio = curve.ratio(row, column)
-        if ratio is None or len(curve.rows) == 1 or (column == "rate_per_s" and _offered_per_s(curve, row)):
+        if ratio is None or len(curve.rows) == 1 or (column == "rate_per_s" and curve.offered_per_s(row)):
             cells[heading] = ""
         else:
             is_affected = column in _affected(row) or column in _affected(curve.rows[0])
@@ -64,12 +66,15 @@ def by_kind(curve: Curve) -> list[list[str]]:
 
 
 def by_event(curve: Curve) -> list[list[str]]:
-    """Return the table of each event's stall and recovery. It is empty without events."""
+    """Return the table of what each event cost, below the undisturbed results. It is empty without events."""
+    titles = {number: f"{number} {command}" for number, command in curve.events.items()}
+    if any(row.windows(QUIET) for row in curve.rows):
+        titles = {QUIET: UNDISTURBED} | titles
     lines = []
-    for number, command in curve.events.items():
+    for number, title in titles.items():
         for row in curve.rows:
             labels = [value.label for value in row.variant.values]
-            lines.append([f"{number} {command}", *labels, *(_event_cell(row, number, column) for column in OF_EVENTS)])
+            lines.append([title, *labels, *(_event_cell(row, number, column) for column in OF_EVENTS)])
     return [["event", *curve.factors, *OF_EVENTS.values()], *lines] if lines else []
 
 
@@ -103,16 +108,12 @@ def _cells(curve: Curve, row: Row, columns: Iterable[str]) -> dict[str, str]:
             text = ""
         elif column == "failed":
             text = f"{sum(values.values):,.0f}"
-        elif values.count == 1 or (column == "rate_per_s" and _offered_per_s(curve, row)):
+        elif values.count == 1 or (column == "rate_per_s" and curve.offered_per_s(row)):
             text = wording.number(values.median)
         else:
             text = wording.spread(values)
         cells[COLUMNS[column].heading] = text + (MARK if row.is_affected(column) else "")
     return cells
-
-
-def _offered_per_s(curve: Curve, row: Row) -> float | None:
-    return curve.rate_per_s or row.variant.load_flags.get(RATE_FLAG)
 
 
 def text(curve: Curve) -> str:
@@ -125,6 +126,8 @@ def text(curve: Curve) -> str:
     lines += remarks(curve)
     lines += [f"WARNING: {warning}" for warning in warnings(curve)]
     lines += [f"FAILED: {failure}" for failure in failures(curve)]
+    if answer := answers.lines(curve):
+        lines += ["", f"{question(curve)}:", *answer]
     return "\n".join(lines)
 
 
@@ -134,6 +137,8 @@ def remarks(curve: Curve) -> Iterator[str]:
             yield f"{value.label} is {value.text}"
     if any(row.rounds for row in curve.rows):
         yield f"{pace(curve)}: results are medians of the rounds, with any range in brackets; failed is a total."
+    if curve.events:
+        yield "The first two tables cover whole rounds, with their events. Undisturbed is the time before event 1."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
         yield "Ratios are to the first row."
     if required := requirement(curve):
@@ -173,13 +178,19 @@ def requirement(curve: Curve) -> str:
 def pace(curve: Curve) -> str:
     if "rate" in curve.factors:
         return "At each offered rate"
-    if rate_per_s := _offered_per_s(curve, curve.rows[0]):
+    if rate_per_s := curve.offered_per_s(curve.rows[0]):
         return f"At {rate_per_s:,g} requests per second"
     return "At the users' own pace"
 
 
+def question(curve: Curve) -> str:
+    """Return the heading of ``answers.lines``."""
+    required = answers.requirement(curve)
+    return f"Requirement {required}, {pace(curve).lower()}" if required else pace(curve)
+
+
 def warnings(curve: Curve) -> list[str]:
-    return curve.warnings + [f"{row.variant.title}, {warning}" for row in curve.rows for warning in row.warnings]
+    return curve.warnings + merging.warnings(curve.rows)
 
 
 def failures(curve: Curve) -> list[str]:
@@ -198,7 +209,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **{value.factor: value.text for value in row.variant.values},
             "limit_per_s": row.limit_per_s,
             "limited_by": row.bottleneck,
-            "offered_per_s": _offered_per_s(curve, row),
+            "offered_per_s": curve.offered_per_s(row),
             "rounds": len(row.rounds),
             **_ranges(row, OVERALL),
             "error": "; ".join(row.failures),
@@ -213,6 +224,7 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             "cause_event": row.diagnosis.event if row.diagnosis else "",
             "stored_keys": row.stored_keys,
             **_event_ranges(curve, row),
+            **_window_latencies(curve, row),
         }
 
 
@@ -231,8 +243,22 @@ def _event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     for number, command in curve.events.items():
         fields[f"event_{number}"] = command
-        for column in OF_EVENTS:
+        for column in ("stall_ms", "recovery_ms", "command_ms"):
             fields |= _range(f"event_{number}_{column}", row.event_spread(number, column))
+    return fields
+
+
+def _window_latencies(curve: Curve, row: Row) -> dict[str, Any]:
+    """Return the latency before the first event and in each event, and the terms that it missed in any round."""
+    if not curve.events:
+        return {}
+    fields: dict[str, Any] = {}
+    for column in ("p50_ms", "p99_ms", "stall_ms"):
+        fields |= _range(f"{UNDISTURBED}_{column}", row.event_spread(QUIET, column))
+    fields[f"{UNDISTURBED}_missed"] = "; ".join(row.missed_in(QUIET))
+    for number in curve.events:
+        fields |= _range(f"event_{number}_p99_ms", row.event_spread(number, "p99_ms"))
+        fields[f"event_{number}_missed"] = "; ".join(row.missed_in(number))
     return fields
 
 

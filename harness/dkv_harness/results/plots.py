@@ -11,13 +11,13 @@ from __future__ import annotations
 import io
 import math
 import re
+import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dkv_harness.results import wording
 from dkv_harness.results.statistics import Interval, Spread
-from dkv_harness.results.wording import short
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -50,6 +50,14 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
+class Requirement:
+    """A horizontal line at a value that was required. ``label`` is its entry in the legend."""
+
+    label: str
+    y: float
+
+
+@dataclass(frozen=True, slots=True)
 class Curves:
     """A line chart with one line per system. ``ticks`` has the position and the label of each tick on the x axis."""
 
@@ -62,17 +70,19 @@ class Curves:
     lines: tuple[Line, ...]
     log_x: bool = True
     log_y: bool = False
+    requirements: tuple[Requirement, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Panels:
-    """Line charts side by side. Each is headed by its ``y_label``, and the last one gives the legend."""
+    """Line charts side by side. Each is headed by its ``y_label``. They share a legend, and ``notes`` stand below."""
 
     stem: str
     title: str
     finding: str
     x_label: str
     panels: tuple[Curves, ...]
+    notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +137,14 @@ HEAD_IN = 0.95
 """The height of the title, subtitle and legend, in inches."""
 FOOT_IN = 0.62
 LEGEND_COLUMNS = 5
-PANEL_GAP = 0.08
+LEGEND_CHARACTERS_MAX = 100
+"""The width of a legend's row, in which each marker takes MARKER_CHARACTERS."""
+MARKER_CHARACTERS = 6
+LINE_IN = 0.24
+"""The height of a row of the legend."""
+NOTE_LINE_IN = 0.19
+NOTE_CHARACTERS_MAX = 114
+PANEL_GAP = 0.09
 """The share of the width between two panels, which holds the numbers of an axis."""
 HEADROOM = 1.05
 """Matplotlib's margin is a share of the values' range. On an axis from 0, that is too little for the highest mark."""
@@ -146,6 +163,7 @@ SETTINGS: Any = {
     "xtick.color": MUTED, "ytick.color": MUTED, "grid.color": GRID, "figure.facecolor": PAPER,
     "axes.spines.top": False, "axes.spines.right": False, "axes.spines.left": False, "axes.grid": True,
     "axes.axisbelow": True, "ytick.left": False, "legend.frameon": False, "path.simplify": False,
+    "text.parse_math": False,
 }  # fmt: skip
 
 
@@ -190,17 +208,20 @@ def _draw(chart: Chart) -> Figure:
             return _dots(chart)
 
 
-def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
+def _page(
+    chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN, foot_in: float = FOOT_IN
+) -> tuple[Figure, Axes]:
     """Create a figure with the chart's title and subtitle, and one set of axes that is ``body_in`` inches high."""
     from matplotlib.figure import Figure
 
-    height_in = head_in + body_in + FOOT_IN
+    height_in = head_in + body_in + foot_in
     figure = Figure(figsize=(WIDTH_IN, height_in))
-    place = (left_in / WIDTH_IN, FOOT_IN / height_in, (WIDTH_IN - left_in - 0.3) / WIDTH_IN, body_in / height_in)
+    place = (left_in / WIDTH_IN, foot_in / height_in, (WIDTH_IN - left_in - 0.3) / WIDTH_IN, body_in / height_in)
     axes: Axes = figure.add_axes(place)
     finding = chart.finding
     if len(finding) > FINDING_CHARACTERS_MAX:
-        finding = finding[:FINDING_CHARACTERS_MAX].rpartition(",")[0] + ", …"
+        head = finding[:FINDING_CHARACTERS_MAX]
+        finding = (head.rpartition(",")[0] or head.rpartition(" ")[0]) + ", …"
     figure.text(0.2 / WIDTH_IN, 1 - 0.3 / height_in, chart.title, fontsize=13, fontweight="bold")
     figure.text(0.2 / WIDTH_IN, 1 - 0.54 / height_in, finding, fontsize=10.5, color=MUTED)
     axes.set_xlabel(chart.x_label, labelpad=6)
@@ -209,31 +230,40 @@ def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN
 
 
 def _curves(chart: Curves) -> Figure:
-    rows = math.ceil(len(chart.lines) / LEGEND_COLUMNS)
-    figure, axes = _page(chart, 3.3, 0.85, HEAD_IN + (rows - 1) * 0.24)
-    _lines(axes, chart)
-    axes.set_ylabel(chart.y_label)
-    _legend(figure, axes)
+    figure, axes = _page(chart, 3.3, 0.85, _head_in(_labels([chart])), _foot_in([chart]))
+    axes.set_ylabel(_lines(axes, chart))
+    _legend(figure, [axes])
     return figure
 
 
 def _panels(chart: Panels) -> Figure:
-    figure, whole = _page(chart, 1.9, 0.6, HEAD_IN + 0.3)
+    notes = [
+        line for note in chart.notes for line in textwrap.wrap(note, NOTE_CHARACTERS_MAX, subsequent_indent="    ")
+    ]
+    foot_in = _foot_in(chart.panels) + len(notes) * NOTE_LINE_IN + (0.1 if notes else 0)
+    head_in = _head_in(_labels(chart.panels)) + 0.3
+    figure, whole = _page(chart, 2.2, 0.75, head_in, foot_in)
     whole.set_axis_off()
     step = (1 + PANEL_GAP) / len(chart.panels)
-    for place, panel in enumerate(chart.panels):
-        axes = whole.inset_axes((place * step, 0, step - PANEL_GAP, 1))
-        _lines(axes, panel)
-        axes.set_title(panel.y_label, loc="left", fontsize=10.5)
+    every_axes = [whole.inset_axes((place * step, 0, step - PANEL_GAP, 1)) for place in range(len(chart.panels))]
+    for axes, panel in zip(every_axes, chart.panels, strict=True):
+        axes.margins(x=0.12, y=0.08)
+        axes.set_title(_lines(axes, panel), loc="left", fontsize=10.5)
         axes.set_xlabel(chart.x_label)
         axes.tick_params(length=0)
-    _legend(figure, axes)
+    _legend(figure, every_axes)
+    for place, note in enumerate(reversed(notes)):
+        figure.text(0.2, 0.15 + place * NOTE_LINE_IN, note, fontsize=9.5, transform=figure.dpi_scale_trans)
     return figure
 
 
-def _lines(axes: Axes, chart: Curves) -> None:
+def _lines(axes: Axes, chart: Curves) -> str:
+    """Draw a chart's lines, and return the label of its y axis."""
     for line in chart.lines:
         _line(axes, line)
+    for requirement in chart.requirements:
+        axes.axhline(requirement.y, color=INK, linewidth=1.1, linestyle="--", label=requirement.label, zorder=2)
+    axes.autoscale_view()
     if chart.log_x:
         axes.set_xscale("log")
     if chart.log_y:
@@ -243,7 +273,7 @@ def _lines(axes: Axes, chart: Curves) -> None:
     axes.set_xticks([place for place, _ in chart.ticks], [name for _, name in chart.ticks])
     axes.set_xticks([], minor=True)
     axes.grid(axis="x", visible=chart.log_y)
-    _numbers(axes.yaxis, chart.log_y)
+    return _numbers(axes.yaxis, chart.log_y, chart.y_label)
 
 
 def _line(axes: Axes, line: Line) -> None:
@@ -269,14 +299,41 @@ def _line(axes: Axes, line: Line) -> None:
             axes.plot(point.x, point.y.median, style.marker, color=PAPER, markersize=3.5, zorder=5)
 
 
-def _legend(figure: Figure, axes: Axes) -> None:
-    handles: Any
-    handles, labels = axes.get_legend_handles_labels()
-    markers = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
+def _labels(charts: Sequence[Curves]) -> list[str]:
+    """Return the entries of the charts' common legend."""
+    labels = [(line.style or wording.style(line.system)).label for chart in charts for line in chart.lines]
+    labels += [requirement.label for chart in charts for requirement in chart.requirements]
+    return [*dict.fromkeys(labels)]
+
+
+def _foot_in(charts: Sequence[Curves]) -> float:
+    has_two_line_ticks = any("\n" in label for chart in charts for _, label in chart.ticks)
+    return FOOT_IN + (NOTE_LINE_IN if has_two_line_ticks else 0)
+
+
+def _legend_columns(labels: Sequence[str]) -> int:
+    """Return the most columns with which the longest labels would fit one row."""
+    widths = sorted((len(label) + MARKER_CHARACTERS for label in labels), reverse=True)
+    fitting = [count for count in range(1, LEGEND_COLUMNS + 1) if sum(widths[:count]) <= LEGEND_CHARACTERS_MAX]
+    return max(fitting, default=1)
+
+
+def _head_in(labels: Sequence[str]) -> float:
+    """Return the height of a head whose legend has these labels."""
+    rows = math.ceil(len(labels) / _legend_columns(labels))
+    return HEAD_IN + (rows - 1) * LINE_IN
+
+
+def _legend(figure: Figure, every_axes: Sequence[Axes]) -> None:
+    markers: dict[str, Any] = {}
+    for axes in every_axes:
+        for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
+            markers[label] = handle[0] if isinstance(handle, tuple) else handle  # without whiskers
+    markers = dict(sorted(markers.items(), key=lambda entry: entry[1].get_linestyle() == "--"))  # requirements last
     height_in = float(figure.get_size_inches()[1])
     figure.legend(
-        markers, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
-        handletextpad=0.2, columnspacing=1.4, borderpad=0.4,
+        [*markers.values()], [*markers], loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in),
+        ncols=_legend_columns([*markers]), handletextpad=0.4, columnspacing=1.4, borderpad=0.4,
     )  # fmt: skip
 
 
@@ -343,7 +400,7 @@ def _strip(chart: Strip) -> Figure:
     else:
         axes.set_xlim(0, 1.05 * max(everything) or 1.0)
     axes.grid(axis="y", visible=False)
-    _numbers(axes.xaxis, log)
+    axes.set_xlabel(_numbers(axes.xaxis, log, chart.x_label))
     return figure
 
 
@@ -352,8 +409,8 @@ def _dots(chart: Dots) -> Figure:
 
     Within a row each system has its own vertical offset, so that equal values do not hide each other.
     """
-    legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
-    figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
+    head_in = _head_in([wording.style(system).label for system, _ in chart.systems])
+    figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, head_in)
     for place, (system, values) in enumerate(chart.systems):
         style = wording.style(system)
         offset = 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
@@ -369,21 +426,28 @@ def _dots(chart: Dots) -> Figure:
         axes.set_xscale("log")
     else:
         axes.set_xlim(left=0)
-    _numbers(axes.xaxis, chart.log_x)
-    axes.set_yticks(range(len(chart.labels)), chart.labels, fontsize=9.5, parse_math=False)
+    axes.set_xlabel(_numbers(axes.xaxis, chart.log_x, chart.x_label))
+    axes.set_yticks(range(len(chart.labels)), chart.labels, fontsize=9.5)
     axes.set_yticks([row + 0.5 for row in range(len(chart.labels) - 1)], minor=True)
     axes.set_ylim(len(chart.labels) - 0.5, -0.5)
     axes.tick_params(axis="y", pad=8)
     axes.grid(axis="y", which="major", visible=False)
     axes.grid(axis="y", which="minor", visible=True)
-    _legend(figure, axes)
+    _legend(figure, [axes])
     return figure
 
 
-def _numbers(axis: Any, log: bool) -> None:
-    """Set an axis's ticks (1, 2, 5, 10, … if ``log``) and label them compactly: 12k for 12000, 0.05 for 5·10⁻²."""
+def _numbers(axis: Any, log: bool, label: str) -> str:
+    """Set an axis's ticks (1, 2, 5, 10, … if ``log``) and label them compactly: 12k for 12000, 0.05 for 5·10⁻².
+
+    Return the axis's label. If it names the unit ms and the axis reaches a second, each tick gets its unit instead.
+    """
     from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
 
     axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)) if log else MaxNLocator(6, steps=[1, 2, 5, 10]))
     axis.set_minor_formatter(NullFormatter())
-    axis.set_major_formatter(FuncFormatter(lambda value, _: short(value)))
+    parts = label.split(", ")
+    has_seconds = "ms" in parts and max(axis.get_view_interval()) >= 1e3
+    as_text = wording.short_duration if has_seconds else wording.short
+    axis.set_major_formatter(FuncFormatter(lambda value, _: as_text(value)))
+    return ", ".join(part for part in parts if part != "ms") if has_seconds else label

@@ -82,13 +82,17 @@ class Limit(msgspec.Struct, frozen=True):
 
 
 class EventResult(msgspec.Struct, frozen=True):
-    """What one listed event cost the clients. JSON has no infinity, so an endless time is "never"."""
+    """What one listed event cost the clients, or how they fared before it. An endless time is "never"."""
 
     command: str
     stall_ms: float | Literal["never"] | None = None
     recovery_ms: float | Literal["never"] | None = None
     command_ms: float | None = None
     """How long the command took, such as until a new node had caught up."""
+    p50_ms: float | None = None
+    p99_ms: float | None = None
+    terms: dict[str, bool] = {}
+    """Whether each term of the requirement held within this window, if it could be measured. It is no verdict."""
 
     def time_ms(self, name: str) -> float | None:
         """Return one of the times as a number."""
@@ -128,6 +132,10 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The load that was asked for and observed. Runs of 0.15 and earlier have none."""
     allowed_failures: str = ""
     """Why the test passed although requests failed."""
+    undisturbed: EventResult | None = None
+    """The quiet window before the listed events, if there are any."""
+    terms: dict[str, bool] = {}
+    """Whether each term of the requirement held."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return all requests of the last step at this rate, or of the whole test if it was no search."""

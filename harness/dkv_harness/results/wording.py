@@ -43,6 +43,13 @@ def short(value: float) -> str:
     return f"{value:g}"
 
 
+def short_duration(ms: float) -> str:
+    """Format a time for an axis: 0, 500 ms, 1.5 s."""
+    if ms >= 1e3:
+        return f"{ms / 1e3:g} s"
+    return f"{ms:g} ms" if ms else "0"
+
+
 def size(value_bytes: int) -> str:
     """Format a size in bytes: ``16 B``, ``1 KiB``, ``64 KiB``."""
     return f"{value_bytes // 1024} KiB" if value_bytes % 1024 == 0 and value_bytes else f"{value_bytes} B"

@@ -163,7 +163,7 @@ def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Se
 def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
     """Return the terms that an event has already missed in a running test. Rows without results yet are ignored."""
     found = (
-        Finding(term, _of_event(term, cost), f" in event {number}")
+        Finding(term, of_event(term, cost), f" in event {number}")
         for term in terms
         for number, cost in enumerate(costs)
         if number and term.event in (EACH_EVENT, number)
@@ -176,12 +176,12 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     if incomplete := _incomplete_row(term, costs):
         return Finding(term, None, f", since requests of {incomplete} were discarded")
     if term.event != EACH_EVENT:
-        return Finding(term, _of_event(term, costs[term.event or 0]))
-    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
+        return Finding(term, of_event(term, costs[term.event or 0]))
+    each = [Finding(term, of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
     each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
     if term.name:  # A rare name need not come in each window.
         each = [found for found in each if found.value is not None] or each
-    if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
+    if each and (rest := costs[0].outside.get(REST)) and (value := of_event(term, rest)) is not None:
         each.append(Finding(term, value, f" in the {REST}"))
     sign = -1 if term.measure == RATE else 1
     no_event = Finding(term, None, ", since no event came")
@@ -197,20 +197,22 @@ def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
     return f"the {REST}" if rest and rest.is_incomplete else ""
 
 
-def _of_event(term: Term, cost: Cost) -> float | None:
+def of_event(term: Term, cost: Cost) -> float | None:
+    """Return a term's value in one row of the table of events, or None if there is nothing to measure."""
     if term.name:
         stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
-        return _in_unit(max(stalls_ms, default=None), term)
+        return in_unit(max(stalls_ms, default=None), term)
     if not cost.requests and term.measure not in EVENT_TIMES:
         return None
     if term.measure == FAILURES:
         return cost.failures.total() * (100 / cost.requests if term.unit else 1)
     if term.measure in (RATE, SLOW):
         return cost.rate_per_s if term.measure == RATE else cost.slow_per_cent
-    return _in_unit(getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms")), term)
+    return in_unit(getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms")), term)
 
 
-def _in_unit(ms: float | None, term: Term) -> float | None:
+def in_unit(ms: float | None, term: Term) -> float | None:
+    """Convert a time to the unit of a term."""
     return None if ms is None else round(ms * 1_000, 3) / _MICROS[term.unit]
 
 
@@ -221,8 +223,8 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
         per_cent = latencies.failed_per_cent(term.name)
         return per_cent if term.unit or per_cent is None else latencies.failure_count(term.name)
     if term.measure == "mean":
-        return _in_unit(latencies.mean_ms(term.name), term)
-    return _in_unit(latencies.percentile_ms(term.per_cent, term.name), term)
+        return in_unit(latencies.mean_ms(term.name), term)
+    return in_unit(latencies.percentile_ms(term.per_cent, term.name), term)
 
 
 def is_about(term: Term, route: Route, is_write: bool) -> bool:

@@ -23,13 +23,13 @@ from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.verdict import profile_text
+from dkv_harness.load.verdict import by_window, profile_text
 from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.results import event_costs
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.load_record import LoadRecord
-from dkv_harness.results.record import Caveat, EventResult, Result
+from dkv_harness.results.record import Caveat, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = (
@@ -127,7 +127,8 @@ class Verdict:
         explained = self.explained
         diagnosis = profiling.diagnosis_of(explained, self.profile, self.plan.terms, self.plan.level, self.evidence)
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
-        listed = self.costs[1 : len(self.plan.events) + 1]
+        listed = self.costs[: len(self.plan.events) + 1] if self.plan.events else []
+        windows = by_window.results(self.plan.terms, listed, self.evidence.requests())
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
             nodes=explained.by_node.record(explained.seconds, self.evidence.names),
@@ -140,9 +141,11 @@ class Verdict:
             held=self.held,
             missed=tuple(self.missed),
             stored_keys=self.stored_keys,
-            events=tuple(map(_event_result, listed)),
+            events=tuple(windows[1:]),
             load=self.load,
             allowed_failures=self.allowed_failures if self.held else "",
+            undisturbed=windows[0] if windows else None,
+            terms={finding.term.text: finding.held for finding in self.findings},
         )
 
     @property
@@ -245,13 +248,3 @@ class Verdict:
             *self.missed,
             f"verdict: {PASSED if self.held else FAILED}",
         ]
-
-
-def _event_result(cost: event_costs.Cost) -> EventResult:
-    window = cost.window
-    return EventResult(
-        cost.command,
-        stall_ms="never" if cost.stall_ms == math.inf else cost.stall_ms,
-        recovery_ms="never" if cost.recovery_ms == math.inf else cost.recovery_ms,
-        command_ms=1e3 * (window.done_s - window.at_s) if window.done_s > window.at_s and not window.error else None,
-    )

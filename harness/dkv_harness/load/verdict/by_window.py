@@ -1,0 +1,80 @@
+"""Evaluates a requirement within each window of a test, to show where it misses. That is no verdict. Pure.
+
+A term is judged by the window's row in the table of events if that has its result, and otherwise by the requests.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+
+from dkv_harness.load.counters import requirement
+from dkv_harness.load.counters.latency import rounded, spellings
+from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, RATE, Finding, Term
+from dkv_harness.results import percentiles
+from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.record import EventResult
+from dkv_harness.results.request_log import Alike, Route
+
+Histograms = Mapping[Route, Counter[int]]
+"""The latencies of each route, in microseconds."""
+
+
+def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Alike]) -> list[EventResult]:
+    """Return the record of each row. The first is the quiet window."""
+    needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
+    histograms = _histograms(costs, requests if needs_requests else ())
+    return [_result(cost, _findings(terms, number, cost, histograms[number])) for number, cost in enumerate(costs)]
+
+
+def _result(cost: Cost, findings: Iterable[Finding]) -> EventResult:
+    window = cost.window
+    return EventResult(
+        cost.command,
+        stall_ms="never" if cost.stall_ms == math.inf else cost.stall_ms,
+        recovery_ms="never" if cost.recovery_ms == math.inf else cost.recovery_ms,
+        command_ms=1e3 * (window.done_s - window.at_s) if window.done_s > window.at_s and not window.error else None,
+        p50_ms=cost.p50_ms,
+        p99_ms=cost.p99_ms,
+        terms={finding.term.text: finding.held for finding in findings if finding.value is not None},
+    )
+
+
+def _findings(terms: Iterable[Term], number: int, cost: Cost, histograms: Histograms) -> list[Finding]:
+    if cost.is_incomplete:
+        return []
+    own = [term for term in terms if term.event in (None, EACH_EVENT, number)]
+    return [Finding(term, _value(term, cost, histograms)) for term in own]
+
+
+def _is_in_row(term: Term) -> bool:
+    return term.event is not None or (not term.name and term.measure in ("p99", RATE, FAILURES))
+
+
+def _value(term: Term, cost: Cost, histograms: Histograms) -> float | None:
+    if _is_in_row(term):
+        return requirement.of_event(term, cost)
+    if not term.limit_ms:  # No window counts the throughput or the failures of one name.
+        return None
+    times_us = Counter[int]()
+    for route, histogram in histograms.items():
+        if term.name in (None, *spellings(*route)):
+            times_us.update(histogram)
+    is_mean = term.measure == "mean"
+    took_us = percentiles.mean(times_us, {}) if is_mean else percentiles.percentile(term.per_cent, times_us)
+    return None if took_us is None else requirement.in_unit(took_us / 1e3, term)
+
+
+def _histograms(costs: Sequence[Cost], requests: Iterable[Alike]) -> Sequence[Histograms]:
+    """Return the latencies of the requests that were due in each row's window."""
+    found = [defaultdict[Route, Counter[int]](Counter) for _ in costs]
+    numbers = [number for number, cost in enumerate(costs) if cost.requests]
+    begins_s = [costs[number].window.from_s for number in numbers]
+    for alike in requests:
+        if place := bisect_right(begins_s, alike.began_s):
+            number = numbers[place - 1]
+            if alike.began_s < (costs[number].window.to_s or 0):
+                found[number][alike.route][rounded(round(alike.took_s * 1e6))] += alike.number
+    return found

@@ -1,0 +1,124 @@
+"""Builds the plots of what a curve's events cost. Pure.
+
+They show the longest stall, the p99 and the time of the command. Recovery is left to the tables, because it varies by
+seconds between equal rounds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import product
+
+from dkv_harness.load.counters.requirement import EACH_EVENT, STALL
+from dkv_harness.measure import chart_parts, tables
+from dkv_harness.measure.chart_parts import LOG_RANGE_MIN, Axis, of_window
+from dkv_harness.measure.figures import QUIET, UNDISTURBED, Curve, Row
+from dkv_harness.results import wording
+from dkv_harness.results.plots import Curves, Line, Panels, Requirement
+from dkv_harness.results.statistics import Spread
+
+HEADINGS = {"stall_ms": "longest stall", "p99_ms": "p99 latency", "command_ms": "time of the command"}
+MEASURES = {"stall_ms": STALL, "p99_ms": "p99"}
+"""The measure of the terms that a panel draws."""
+EVENT_LINES_MAX = 4
+"""The most events in one picture. More lines could not be told apart in a small panel."""
+COMMAND_CHARACTERS_MAX = 60
+QUIET_STYLE = replace(wording.KIND_STYLES[wording.ALL], label=UNDISTURBED, marker="s")
+
+
+def pictures(curve: Curve) -> Iterator[Panels]:
+    """Yield the costs of the first events. Further events, and each value of a second factor, get more pictures."""
+    numbers = list(curve.events)
+    parts = [numbers[first : first + EVENT_LINES_MAX] for first in range(0, len(numbers), EVENT_LINES_MAX)]
+    second_values = dict.fromkeys(row.variant.values[1:] for row in curve.rows)
+    for place, (values, part) in enumerate(product(second_values, parts), 1):
+        rows = [row for row in curve.rows if row.variant.values[1:] == values]
+        panels = tuple(_of_each_event(curve, rows, part, column) for column in HEADINGS)
+        lines = [line for panel in panels for line in panel.lines]
+        title = ", ".join(
+            [f"What each event costs the clients, by {curve.factors[0]}", *(each.title for each in values)]
+        )
+        remark = _endless(rows, part, lines) or "Medians and ranges of the rounds."
+        finding = f"{tables.pace(curve)}. {remark}{chart_parts.legend_of_doubts(lines)}"
+        if any(line.points for line in lines):
+            yield Panels("events" if place == 1 else f"events-{place}", title, finding, panels[0].x_label, panels)
+
+
+def fit_the_overview(curve: Curve) -> bool:
+    """Whether ``for_overview`` has all that ``pictures`` has."""
+    return len(curve.factors) == 1 and len(curve.events) <= EVENT_LINES_MAX
+
+
+def for_overview(curve: Curve) -> tuple[list[Curves], list[str]]:
+    """Return the panels that sum up all events, the most important first, and remarks on what they leave out."""
+    if len(curve.factors) > 1:
+        return _of_worst_events(curve), [listed(curve)]
+    numbers = sorted(curve.events, key=lambda number: -max(row.event_median_ms(number, "p99_ms") for row in curve.rows))
+    shown = sorted(numbers[:EVENT_LINES_MAX])
+    panels = [_of_each_event(curve, curve.rows, shown, column) for column in ("p99_ms", "stall_ms", "command_ms")]
+    remarks = [_endless(curve.rows, sorted(numbers), [line for panel in panels for line in panel.lines])]
+    if len(shown) < len(numbers):
+        remarks.append(f"These are the {len(shown)} of {len(numbers)} events with the highest p99.")
+    return panels, [*filter(None, remarks)]
+
+
+def listed(curve: Curve) -> str:
+    return f"Events: {', '.join(curve.events.values())}."
+
+
+def _of_each_event(curve: Curve, rows: Sequence[Row], numbers: Sequence[int], column: str) -> Curves:
+    axis = Axis(rows)
+    lines = []
+    for number, style in zip(numbers, wording.SERIES_STYLES, strict=False):
+        labelled = replace(style, label=_label(number, curve.events[number]))
+        lines.append(chart_parts.line(rows, axis, of_window(number, column), labelled))
+    undisturbed = chart_parts.line(rows, axis, of_window(QUIET, column), QUIET_STYLE)
+    if undisturbed.points:
+        lines.append(undisturbed)
+    required = chart_parts.requirements(curve, MEASURES.get(column, ""), [None, EACH_EVENT, *numbers])
+    return _panel(axis, column, HEADINGS[column], lines, required)
+
+
+def _of_worst_events(curve: Curve) -> list[Curves]:
+    """Return panels with a line for each value of the second factor."""
+
+    def highest_p99(row: Row) -> tuple[Spread | None, bool]:
+        return of_window(curve.worst_event(row), "p99_ms")(row)
+
+    panels = []
+    for column, heading, quantity in (
+        ("p99_ms", f"p99, {UNDISTURBED}", of_window(QUIET, "p99_ms")),
+        ("p99_ms", "p99, worst event", highest_p99),
+        ("stall_ms", HEADINGS["stall_ms"], chart_parts.of_rounds("stall_ms")),
+    ):
+        required = chart_parts.requirements(curve, MEASURES[column], [None, EACH_EVENT])
+        panels.append(_panel(Axis(curve.rows), column, heading, chart_parts.lines(curve, quantity), required))
+    return panels
+
+
+def _panel(axis: Axis, stem: str, heading: str, lines: Sequence[Line], required: tuple[Requirement, ...]) -> Curves:
+    """An event's times can be a hundred times the undisturbed ones, and its y axis is then logarithmic."""
+    times_ms = [point.y.median for line in lines for point in line.points if math.isfinite(point.y.high)]
+    times_ms += [requirement.y for requirement in required]
+    is_logarithmic = bool(times_ms) and 0 < LOG_RANGE_MIN * min(times_ms) <= max(times_ms)
+    ticks = axis.ticks(len(HEADINGS))
+    return Curves(
+        stem, "", "", axis.label, f"{heading}, ms", ticks, tuple(lines), axis.is_logarithmic, is_logarithmic, required
+    )
+
+
+def _label(number: int, command: str) -> str:
+    is_long = len(command) > COMMAND_CHARACTERS_MAX
+    return f"{number}. {command[:COMMAND_CHARACTERS_MAX]}{'…' if is_long else ''}"
+
+
+def _endless(rows: Sequence[Row], numbers: Sequence[int], lines: Sequence[Line]) -> str:
+    """Return a remark on the times that did not end, since no mark shows them."""
+    if any(math.isinf(point.y.high) for line in lines for point in line.points):
+        return "No mark: endless."
+    lasting = [
+        number for number in numbers if any(math.isinf(row.event_median_ms(number, "recovery_ms")) for row in rows)
+    ]
+    return f"Recovery was endless after event {', '.join(map(str, lasting))}." if lasting else ""

@@ -1,0 +1,58 @@
+"""Merges the warnings of a curve's runs that differ only in their numbers, into one line with ranges. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from dkv_harness.measure.figures import Row
+
+UNIT_S = {"µs": 1e-6, "ms": 1e-3, "s": 1.0}
+_QUANTITY = re.compile(
+    r"""
+    (?<![\w.,:/-]) (?<!event\ )         # It is no part of a name, and no number of an event.
+    ( \d+ (?:,\d{3})* (?:\.\d+)? (?: % | \ (?:µs|ms|s) )? )
+    (?! \w | [.,:/]\d )                 # It is no part of an address or a version.
+    """,
+    re.VERBOSE,
+)
+
+
+class _Warning(NamedTuple):
+    row: str
+    run: str
+    quantities: Sequence[str]
+
+
+def warnings(rows: Sequence[Row]) -> list[str]:
+    """Return a line for each wording, which begins with the runs that gave it."""
+    by_words: dict[tuple[str, ...], list[_Warning]] = {}
+    for row in rows:
+        for name, result in row.runs.items():
+            for warning in result.warnings:
+                parts = _QUANTITY.split(warning.text)
+                by_words.setdefault(tuple(parts[::2]), []).append(_Warning(row.variant.title, name, parts[1::2]))
+    return [f"{_runs(rows, those)}: {_text(words, those)}" for words, those in by_words.items()]
+
+
+def _runs(rows: Sequence[Row], those: Sequence[_Warning]) -> str:
+    names: dict[str, dict[str, None]] = {}
+    for warning in those:
+        names.setdefault(warning.row, {})[warning.run] = None
+    if len(rows) > 1 and all(names.get(row.variant.title, {}).keys() == row.runs.keys() for row in rows):
+        return "each run"
+    return "; ".join(", ".join([title, *runs]) for title, runs in names.items())
+
+
+def _text(words: Sequence[str], those: Sequence[_Warning]) -> str:
+    text = words[0]
+    for place, following in enumerate(words[1:]):
+        ordered = sorted((warning.quantities[place] for warning in those), key=_size)
+        text += " to ".join(dict.fromkeys([ordered[0], ordered[-1]])) + following
+    return text
+
+
+def _size(quantity: str) -> float:
+    number, _, unit = quantity.removesuffix("%").partition(" ")
+    return float(number.replace(",", "")) * UNIT_S.get(unit, 1)

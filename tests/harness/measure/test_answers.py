@@ -1,0 +1,162 @@
+"""``measure`` with events and a requirement: what it says and draws of the undisturbed time, and of each event."""
+
+import pytest
+from dkv_harness.load.counters.requirement import parse_requirement
+from dkv_harness.measure import answers, charts, event_charts, results, tables
+from dkv_harness.measure.factors import variants_of
+from dkv_harness.measure.figures import Curve, Row
+from dkv_harness.results import plots
+from dkv_harness.results.record import Caveat, EventResult, Requests, Result
+
+TERM = "p99<50ms"
+
+
+def window(command, p99_ms, **fields):
+    return EventResult(command, 2 * p99_ms, p50_ms=2, p99_ms=p99_ms, terms={TERM: p99_ms < 50}, **fields)
+
+
+def round_of(quiet_ms, *events_ms, held=True, rate_per_s=1000, warnings=()):
+    """A round with the p99 of its quiet window, and of each of its events."""
+    return Result(
+        duration_s=9,
+        all=Requests(succeeded=9000, rate_per_s=rate_per_s, answers_us={70_000: 1}),
+        undisturbed=window("quiet", quiet_ms) if events_ms else None,
+        events=tuple(window("roll all", p99_ms, command_ms=12_000) for p99_ms in events_ms),
+        terms={TERM: held},
+        held=held,
+        warnings=tuple(map(Caveat, warnings)),
+    )
+
+
+def curve_of(*rounds_by_row, varied=("nodes=3,5",)):
+    rows = [Row(variant) for variant in variants_of(varied, {"rate": "1000"})][: len(rounds_by_row)]
+    for row, rounds in zip(rows, rounds_by_row, strict=True):
+        for number, result in enumerate(rounds, 1):
+            row.add(f"round {number}", result)
+    return Curve(rows, is_complete=True, terms=parse_requirement(TERM))
+
+
+def three_or_five():
+    return curve_of([round_of(30, 89, held=False)], [round_of(35, 45)])
+
+
+@pytest.mark.parametrize(
+    ("rounds", "answer"),
+    [
+        ([round_of(30, 45)], "held undisturbed (p99 30.0 ms); held in each event; passed"),
+        (
+            [round_of(30, 20, 89, held=False)],
+            "held undisturbed (p99 30.0 ms); missed in event 2, roll all (p99 89.0 ms); FAILED",
+        ),
+        (
+            [round_of(30, 60), round_of(30, 40), round_of(30, 20)],
+            "held undisturbed (p99 30.0 ms); missed in event 1, roll all (in 1 of 3 rounds; median p99 40.0 ms); "
+            "passed over whole rounds",
+        ),
+        ([round_of(60, 40, held=False)], "missed undisturbed (p99 60.0 ms); held in each event; FAILED"),
+        ([round_of(30)], "held; passed"),
+        ([round_of(30), round_of(30, held=False)], "missed in 1 of 2 rounds; FAILED"),
+    ],
+)
+def test_answer_says_where_the_requirement_missed(rounds, answer):
+    assert answers.lines(curve_of(rounds)) == [f"nodes 3: {answer}"]
+
+
+def test_answer_claims_nothing_of_what_was_not_measured():
+    result = Result(
+        duration_s=9,
+        all=Requests(),
+        undisturbed=EventResult("quiet", 5, p99_ms=3),
+        events=(EventResult("add"),),
+        terms={TERM: True, "set.failures=0": True},
+    )
+    assert answers.lines(curve_of([result], [])) == [
+        "nodes 3: undisturbed p99 3.00 ms; event 1, add was not measured; "
+        "p99<50ms, set.failures=0 not judged by event; passed",
+        "nodes 5: not measured",
+    ]
+
+
+def test_terminal_ends_with_the_answer_and_the_page_begins_with_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(plots, "svg", lambda chart: "")
+    curve = three_or_five()
+    *_, question, three, five = tables.text(curve).splitlines()
+    assert question == "Requirement p99<50ms, at 1,000 requests per second:"
+    assert [three, five] == answers.lines(curve)
+    results.write_page(tmp_path, curve, {})
+    page = (tmp_path / "report.html").read_text()
+    assert page.index(three) < page.index("<img") < page.index("<table")
+
+
+def test_undisturbed_latency_is_beside_that_of_whole_rounds():
+    curve = three_or_five()
+    assert [row[:2] + row[-1:] for row in tables.by_event(curve)[1::2]] == [
+        ["undisturbed", "3", "30.0"],
+        ["1 roll all", "3", "89.0"],
+    ]
+    record, _ = tables.records(curve)
+    assert [record[name] for name in ("p99_ms", "undisturbed_p99_ms", "event_1_p99_ms")] == [70, 30, 89]
+    assert (record["undisturbed_missed"], record["event_1_missed"]) == ("", TERM)
+
+
+def test_new_columns_follow_those_of_all_events():
+    names = [*next(tables.records(curve_of([round_of(30, 40, 45)])))]
+    assert names[names.index("greatest_event_2_command_ms") + 1] == "undisturbed_p50_ms"
+
+
+def test_overview_has_the_requirement_the_events_and_the_answer():
+    curve = three_or_five()
+    overview = charts.overview(curve, "")
+    assert [panel.stem for panel in overview.panels] == ["p99_ms", "stall_ms", "command_ms"]
+    p99 = overview.panels[0]
+    assert [each.y for each in p99.requirements] == [50]
+    drawn = {line.style.label: [point.y.median for point in line.points] for line in p99.lines}
+    assert drawn == {"1. roll all": [89, 45], "undisturbed": [30, 35]}
+    assert [*overview.notes[1:]] == answers.lines(curve)
+
+
+def test_overview_keeps_the_events_with_the_highest_p99():
+    overview = charts.overview(curve_of([round_of(1, 9, 2, 8, 3, 7, 6)]), "")
+    assert [line.style.label[0] for line in overview.panels[0].lines] == [*"1356u"]
+    assert "4 of 6 events" in overview.notes[-1]
+
+
+def test_overview_of_two_factors_has_the_undisturbed_and_the_worst_p99():
+    curve = curve_of([round_of(30, 40, 89)], [round_of(20, 70, 10)], varied=("nodes=3", "flush=0,5ms"))
+    panels = charts.overview(curve, "").panels[:2]
+    assert [[line.points[0].y.median for line in panel.lines] for panel in panels] == [[30, 20], [89, 70]]
+
+
+@pytest.mark.parametrize(("rate_per_s", "is_drawn"), [(998, False), (900, True)])
+def test_overview_has_the_throughput_only_if_a_row_missed_the_rate(rate_per_s, is_drawn):
+    overview = charts.overview(curve_of([round_of(30)], [round_of(30, rate_per_s=rate_per_s)]), "")
+    assert ("rate" in [panel.stem for panel in overview.panels]) is is_drawn
+
+
+@pytest.mark.slow
+def test_long_times_are_drawn_in_seconds():
+    (picture,) = event_charts.pictures(three_or_five())
+    image = plots.svg(picture)
+    assert ">10 s<" in image
+    assert "10k" not in image
+    assert "required: p99&lt;50ms" in image
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "merged"),
+    [
+        ("others took 35% of it", "others took 9% of it", ["each run: others took 9% to 35% of it"]),
+        (
+            "late by 1.20 s, 1,500 times.",
+            "late by 850 ms, 1,500 times.",
+            ["each run: late by 850 ms to 1.20 s, 1,500 times."],
+        ),
+        ("n1 was slow", "n3 was slow", None),
+        ("not tested in event 1", "not tested in event 3", None),
+        ("around 127.0.0.1:80", "around 127.0.0.2:81", None),
+        ("stall<1s was not tested", "stall<2s was not tested", None),
+    ],
+)
+def test_warnings_that_differ_only_in_quantities_are_one_line(first, second, merged):
+    curve = curve_of([round_of(1, warnings=[first])], [round_of(1, warnings=[second])])
+    assert tables.warnings(curve) == (merged or [f"nodes 3, round 1: {first}", f"nodes 5, round 1: {second}"])
