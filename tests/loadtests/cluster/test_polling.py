@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import gevent
 import pytest
-from dkv_harness.load.counters.timeline import LEADS, Condition, Poll
+from dkv_harness.load.counters.timeline import LEADS, STARTING, Condition, Poll
 from gevent.event import Event
 from gevent.pool import Group
 from gevent.queue import Queue
@@ -63,5 +63,33 @@ def test_an_old_poll_does_not_show_a_harmed_node_as_leader(polling, state):
         polls.put(Poll([leads]))  # This poll may have begun before the fault.
         polls.put(Poll([leads]))
         assert any(next_noted() == [leads] for _ in range(100))
+    finally:
+        tasks.kill()
+
+
+@pytest.mark.parametrize("state", [STARTING, "stopped"])
+@pytest.mark.parametrize("answers", [True, False])
+def test_an_old_poll_does_not_show_a_restarted_node_as_down_beside_the_next(polling, state, answers):
+    absent, stopping = Condition.of("n1", state), Condition("n2 stopping")
+    polls, noted, tasks = Queue(), Queue(), Group()
+    cluster = Mock(poll=polls.get, harmed=list, is_calm=lambda: False, answers={"n1": answers}.get)
+    timeline = Mock(note_poll=lambda _, conditions, *more: noted.put(list(conditions)))
+
+    def next_noted():
+        while not noted.empty():
+            noted.get()
+        return noted.get()
+
+    remaining = [] if answers else [absent]
+    tasks.spawn(polling.conditions, cluster, timeline, int, tasks)
+    try:
+        polls.put(Poll([absent]))
+        assert any(next_noted() == [absent] for _ in range(100))
+        cluster.harmed = lambda: [stopping]
+        assert next_noted() == [*remaining, stopping]
+        cluster.harmed = list
+        assert next_noted() == remaining
+        polls.put(Poll([absent]))  # The node is restarted once more.
+        assert any(next_noted() == [absent] for _ in range(100))
     finally:
         tasks.kill()

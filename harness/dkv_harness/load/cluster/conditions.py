@@ -33,7 +33,7 @@ CALM_POLL_S = 2.0
 ``CALM_POLL_S``, for the troubles that their leader cannot see.
 """
 LEADER_S = 0.2
-"""The timeout for asking only the leader. After that all nodes are asked."""
+"""The timeout for asking a single node, such as the leader. A poll of all nodes waits longer."""
 CONTACT_S = 0.6
 """A follower that has not replied to its leader for this long may be silent. An idle one replies within 0.45 s."""
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
@@ -99,6 +99,7 @@ class ClusterPoller:
         self._last = Poll(())
         self._polled_s = -math.inf
         self._leader: Member | None = None
+        self._addresses: dict[str, str] = {}
         self._acts_bytes = 0
         self._changed_s = time.monotonic()
 
@@ -121,19 +122,25 @@ class ClusterPoller:
         self._polled_s = time.monotonic()
         return poll
 
+    def answers(self, node: str) -> bool:
+        """Whether a node of the last poll answers with a role now."""
+        status = self._status_at(self._addresses[node]) if node in self._addresses else None
+        return status is not None and bool(status.role)
+
     def close(self) -> None:
         self._kept.close()
 
     def _leader_sees_no_change(self) -> bool:
         if (leader := self._leader) is None or leader.status is None:
             return False
+        return is_unchanged(leader.status, self._status_at(leader.rest, self._kept, pid=leader.pid))
+
+    def _status_at(self, address: str, kept: KeptConnections | None = None, **expected: object) -> NodeStatus | None:
         with suppress(Unanswered, HarnessError):
             credentials = security.credentials(self.run_dir)
-            reply = exchange(
-                leader.rest, "GET", "/status", timeout_s=LEADER_S, credentials=credentials, kept=self._kept
-            )
-            return is_unchanged(leader.status, observe.status_of(reply, pid=leader.pid))
-        return False
+            reply = exchange(address, "GET", "/status", timeout_s=LEADER_S, credentials=credentials, kept=kept)
+            return observe.status_of(reply, **expected)
+        return None
 
     def _ask_all(self) -> Poll:
         run_dir = self.run_dir
@@ -145,6 +152,7 @@ class ClusterPoller:
             return Poll([Condition("the testbed does not answer")])
         survey = replace(survey, cuts=broken.cuts)  # A claimant that is cut off does not lead.
         self._leader = survey.leader
+        self._addresses = {member.name: member.rest for member in survey.members}
         return _of_survey(survey, broken, serving, self._known_pids)
 
 

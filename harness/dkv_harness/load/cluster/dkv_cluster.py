@@ -246,6 +246,9 @@ class DkvCluster(UnderLoad):
     def harmed(self) -> list[Condition]:
         return [condition for condition in super().harmed() if condition.node not in self._removed]
 
+    def answers(self, node: str) -> bool:
+        return self._poller is not None and self._poller.answers(node)
+
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()
 

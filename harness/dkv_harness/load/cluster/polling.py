@@ -8,6 +8,7 @@ from functools import partial
 from typing import TypeVar
 
 from gevent import sleep, spawn
+from gevent.lock import Semaphore
 from gevent.pool import Group
 from gevent.util import wrap_errors
 
@@ -15,8 +16,9 @@ from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.cluster.usage import Machine
 from dkv_harness.load.counters import profiling
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.load.counters.timeline import LEADS, Condition, Poll, Timeline
+from dkv_harness.load.counters.timeline import LEADS, STARTING, Condition, Poll, Timeline
 from dkv_harness.runtime.shared_clock import CLOCK
+from dkv_harness.survey.survey import State
 
 T = TypeVar("T")
 
@@ -37,17 +39,25 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
     effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes. If that
     poll's leader was killed or paused since the poll began, it is left out, also if it runs again by now.
+
+    That poll may also show a node as stopped or starting that has answered since. A rolling restart stops the next node
+    at that moment, so two would seem to be down. While any process is harmed, such nodes are therefore asked again.
     """
     poll = Poll(())
     poll_began_s = noted_s = time.monotonic()
     harmed_s: dict[str, float] = {}
+    ended: set[Condition] = set()
+    noting = Semaphore()  # ``note`` waits for answers, and an older result must not be recorded after a newer one.
 
     def note() -> None:
         nonlocal noted_s
         harmed = cluster.harmed()
         noted_s = time.monotonic()
         harmed_s.update({each.node: noted_s for each in harmed})
-        outdated = {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
+        if harmed:
+            absent = [each for each in poll.conditions if each.state in (STARTING, State.STOPPED)]
+            ended.update([each for each in absent if each not in ended and cluster.answers(each.node)])
+        outdated = ended | {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
         polled = [each for each in poll.conditions if each not in outdated]
         timeline.note_poll(CLOCK.now_s(), [*polled, *harmed], users(), poll.voters)
 
@@ -55,9 +65,12 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
         nonlocal poll, poll_began_s
         while True:
             began_s = time.monotonic()
-            poll = _shielded(cluster.poll)
-            poll_began_s = began_s
-            note()
+            latest = _shielded(cluster.poll)
+            with noting:
+                poll = latest
+                poll_began_s = began_s
+                ended.clear()
+                note()
             sleep(POLL_S)
 
     timeline.note_poll(CLOCK.now_s(), (), 0)  # The chart begins now, however long the first poll takes.
@@ -65,7 +78,8 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     while True:
         sleep(PROCESSES_S)
         if not cluster.is_calm() or time.monotonic() - noted_s > POLL_S + PROCESSES_S:
-            note()
+            with noting:
+                note()
 
 
 def usage(machine: Machine, ledger: Ledger) -> None:

@@ -303,6 +303,10 @@ class UnderLoad(ABC):
         """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
         return conditions.of_processes(own) if (own := self.run_dir) else []
 
+    def answers(self, node: str) -> bool:
+        """Whether a node that the last poll found stopped or starting answers now. It waits only briefly."""
+        return False
+
     @property
     def polled(self) -> tuple[str, ...]:
         """The addresses that each stand for one node with dkv's ``/status`` and ``/metrics``."""
