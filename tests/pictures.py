@@ -63,8 +63,8 @@ LOCUST_WIDTH = 1200
 """The narrowest window that shows the whole chart."""
 LOCUST_PORT, STEP_S = 8089, 7.0
 START = "document.querySelector('button[type=submit]')"
-USERS_PLOT = "[...document.querySelectorAll('#dkv-timeline text')].find(text => text.textContent.startsWith('Users'))"
-"""The title of the first plot that the picture leaves out."""
+EVENTS = "document.querySelector('#dkv-events')"
+"""The last part of Locust's page."""
 
 
 def main() -> int:
@@ -213,12 +213,12 @@ async def locust(command: str, folder: Path, port_offset: int) -> bytes:
                 await page.open(LOCUST_WIDTH, HEIGHT, scale=1.5)
                 await page.visit(f"http://127.0.0.1:{port}", START)
                 await page.evaluate(f"{START}.click()")
-                await page.until(USERS_PLOT, VERB_S)
+                await page.until(EVENTS, VERB_S)
                 for words in (("kill", "leader"), ("start", "all")):
                     await asyncio.sleep(STEP_S)
                     typed(*words)
                 await asyncio.sleep(STEP_S)
-                return await page.picture(f"{USERS_PLOT}.getBoundingClientRect().top + scrollY - 8")
+                return await page.picture(f"{EVENTS}.getBoundingClientRect().bottom + scrollY + 12")
     finally:
         typed("down")
 

@@ -93,7 +93,10 @@ def test_the_longest_stall_is_marked_and_p99_lies_on_top() -> None:
     page = results.page(large_load(), {"timeline": ""})
     assert re.findall("<mark>(.*?)</mark>", page) == ["700 ms"]
     assert page.index("<title>longest") < page.index("<title>p99")
-    assert len(re.findall("stopped</text>", page)) == 1
+    main, _, behind_a_click = page.partition("<details")
+    assert all(f"<title>{name} stopped: " in main for name in NODES)
+    assert ">17 others</text>" in main
+    assert all(f">{name}</text>" in behind_a_click for name in NODES)
 
 
 def test_a_kept_chart_needs_no_stylesheet() -> None:

@@ -7,6 +7,7 @@ from dkv_harness.cluster.access import observe
 from dkv_harness.cluster.access.exchange import ANONYMOUS, Reply
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.survey.status import NodeStatus, Peer, Trouble
+from dkv_harness.survey.survey import Health
 from msgspec.structs import replace
 
 LEADING = NodeStatus("leader", 4, voters=("n1", "n2"), peers={"n2.aa": Peer("n2", last_contact_s=0.4)})
@@ -82,3 +83,42 @@ def test_a_node_that_refuses_its_status_is_not_silent(conditions, monkeypatch):
     refused, *silent = conditions.of_nodes(["a:1", "b:1", "c:1", "d:1"], ANONYMOUS).conditions
     assert refused == conditions.Condition("the token may not read /status", is_fault=False)
     assert silent == [conditions.Condition.of(address, conditions.SILENT) for address in ("c:1", "d:1")]
+
+
+@pytest.mark.parametrize(
+    ("answering", "text", "health"),
+    [
+        (["n1", "n2", "n3"], "HEALTHY · leader n1 · term 3 · can lose 1 more of 3", Health.HEALTHY),
+        (["n1", "n2", "n3", "n1"], "HEALTHY · leader n1 · term 3 · can lose 1 more of 3", Health.HEALTHY),
+        (["n1", "n2", None], "DEGRADED · leader n1 · term 3 · can lose 0 more of 3", Health.DEGRADED),
+        ([None, "n2", None], "NO QUORUM · term 3 · 1 of 3 voters must come back before it can serve", Health.NO_QUORUM),
+        ([None, None, None], "DOWN · 2 of 3 voters must come back before it can serve", Health.DOWN),
+        (["n1"], "health unknown · only 1 of 3 voters can be asked", None),
+    ],
+)
+def test_headline_of_nodes_that_are_known_by_address(conditions, monkeypatch, answering, text, health):
+    def reply(name):
+        role = "leader" if name == "n1" else "follower"
+        return Reply(200, {"role": role, "term": 3, "voters": ["n1", "n2", "n3"], "identity": f"{name}.aa"})
+
+    monkeypatch.setattr(observe, "get_all", lambda *_: [name and reply(name) for name in answering])
+    addresses = [f"a:{port}" for port in range(len(answering))]
+    poll = conditions.of_nodes(addresses, ANONYMOUS)
+    assert (poll.headline, poll.nodes) == ((text, health), addresses)
+
+
+@pytest.mark.parametrize(
+    ("node", "body", "answers"),
+    [
+        ("n1", {"role": "follower"}, True),
+        ("n1", {"role": ""}, False),
+        ("n1", None, False),
+        ("n9", {"role": "x"}, False),
+    ],
+)
+def test_a_node_has_started_once_it_answers_with_a_role(conditions, monkeypatch, tmp_path, node, body, answers):
+    monkeypatch.setattr(conditions.security, "credentials", lambda _: ANONYMOUS)
+    monkeypatch.setattr(conditions, "exchange", lambda *_, **__: Reply(200, body))
+    poller = conditions.ClusterPoller(RunDir(tmp_path))
+    poller._addresses = {"n1": "a:1"}
+    assert poller.answers(node) is answers

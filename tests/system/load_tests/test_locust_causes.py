@@ -60,6 +60,7 @@ def test_locusts_statistics_stay_on_the_first_screen_after_a_test(run_dir, tmp_p
     words = ("-f", str(USERS_FILE), "--web-host", "127.0.0.1", "--web-port", str(port), "--autostart", "-t", "3s")
     with started(tmp_path, *LOCUST, *words, *LOAD, DKV_RUN_DIR=run_dir):
         wait(lambda: is_listening(port))
-        cause, tabs, timeline, profile = asyncio.run(tops(".cause", "[role=tablist]", "#dkv-timeline", "#dkv-profile"))
-    assert cause < tabs < timeline < profile
+        parts = (".headline", ".cause", "#dkv-timeline", "[role=tablist]", "#dkv-events", "#dkv-profile")
+        headline, cause, timeline, tabs, events, profile = asyncio.run(tops(*parts))
+    assert headline < cause < timeline < tabs < events < profile
     assert tabs < 600

@@ -46,7 +46,7 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
     found = survey_nodes(started.members, credentials, [GOSSIP] if detailed else [], kept)
     if detailed:
         found = with_usage(found)
-    return replace(found, table=_table(found, credentials, kept), conditions=started.conditions)
+    return replace(found, table=shard_table(found, credentials, kept), conditions=started.conditions)
 
 
 def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
@@ -105,7 +105,7 @@ def digest_of(reply: Reply | None) -> Digest | None:
         return None
 
 
-def _table(found: Survey, credentials: Credentials, kept: KeptConnections | None) -> shards.Table | None:
+def shard_table(found: Survey, credentials: Caller, kept: KeptConnections | None) -> shards.Table | None:
     """Return the leader's shard table or, without a leader, the newest one of any node."""
     asked = [found.leader] if found.leader else [member for member in found.members if member.status]
     replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials, kept)

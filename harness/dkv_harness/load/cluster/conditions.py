@@ -20,10 +20,11 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
-from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll
+from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Headline, Poll
 from dkv_harness.results.causes import Fault, Limiter
+from dkv_harness.survey import wording
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
-from dkv_harness.survey.survey import Member, State, Survey
+from dkv_harness.survey.survey import Member, State, Survey, health
 
 STATUS_S = 1.0
 """The timeout for a node's metrics or version. A slower node is left out."""
@@ -36,6 +37,8 @@ LEADER_S = 0.2
 """The timeout for asking a single node, such as the leader. A poll of all nodes waits longer."""
 CONTACT_S = 0.6
 """A follower that has not replied to its leader for this long may be silent. An idle one replies within 0.45 s."""
+NO_TESTBED = "the testbed does not answer"
+NO_RIGHT = "the token may not read /status"
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
 
 
@@ -149,11 +152,19 @@ class ClusterPoller:
             survey = observe.survey(run_dir, kept=self._kept)
             serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
         except HarnessError:
-            return Poll([Condition("the testbed does not answer")])
+            return Poll([Condition(NO_TESTBED)], headline=Headline(NO_TESTBED))
+        as_in_status = replace(survey, cuts=broken.impassable)
+        as_in_status = replace(as_in_status, removed=removed_nodes.according_to_leader(run_dir, as_in_status))
         survey = replace(survey, cuts=broken.cuts)  # A claimant that is cut off does not lead.
         self._leader = survey.leader
         self._addresses = {member.name: member.rest for member in survey.members}
-        return _of_survey(survey, broken, serving, self._known_pids)
+        poll = _of_survey(survey, broken, serving, self._known_pids)
+        nodes = [name for name in survey.names if name not in as_in_status.removed]
+        return replace(poll, nodes=nodes, headline=headline_of(as_in_status))
+
+
+def headline_of(survey: Survey) -> Headline:
+    return Headline(wording.headline(survey), health(survey))
 
 
 def is_unchanged(before: NodeStatus, now: NodeStatus | None) -> bool:
@@ -190,11 +201,29 @@ def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | N
     silent = [address for address, its in answers.items() if its.status is None and its.error_code is None]
     faults = [Condition.of(address, SILENT) for address in silent]
     if any(its.error_code in ("UNAUTHORIZED", "FORBIDDEN") for its in answers.values()):
-        return Poll([Condition("the token may not read /status", is_fault=False), *faults])
+        return Poll([Condition(NO_RIGHT, is_fault=False), *faults], nodes=addresses, headline=Headline(NO_RIGHT))
     statuses = {address: its.status for address, its in answers.items() if its.status}
     faults += [Condition(f"{address}: {each.code}") for address in statuses for each in statuses[address].troubles]
     leader = survey.leader.name if survey.leader else None
-    return Poll([_leading(leader), *faults], survey.voters if leader else None)
+    if any(len(status.groups) > 1 for status in statuses.values()):
+        survey = replace(survey, table=observe.shard_table(survey, access, kept))
+    return Poll([_leading(leader), *faults], survey.voters if leader else None, addresses, _headline_by_name(survey))
+
+
+def _headline_by_name(survey: Survey) -> Headline:
+    """Return the headline of a survey whose members are named by their addresses, whereas its voters have names.
+
+    The cluster is judged only if all voters could have been asked. Otherwise a healthy one may seem to lack a quorum.
+    """
+    named: dict[str, Member] = {}  # Two addresses may belong to one node.
+    for member in survey.members:
+        identity = member.status.identity if member.status else ""
+        name = identity.rpartition(".")[0] or member.name
+        named[name] = replace(member, name=name)
+    survey = replace(survey, members=tuple(named.values()))
+    if len(named) < len(survey.voters):
+        return Headline(f"health unknown · only {len(named)} of {len(survey.voters)} voters can be asked")
+    return headline_of(survey)
 
 
 def _leading(name: str | None) -> Condition:

@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from functools import cached_property
 from itertools import chain
 from pathlib import Path
@@ -26,6 +27,7 @@ from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.load.clients.asyncio_loop import wait
 from dkv_harness.load.clients.health import CHECK_S
 from dkv_harness.load.clients.targets import NoCluster
+from dkv_harness.load.cluster.conditions import headline_of
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.counters.timeline import LEADS, SILENT, Condition, Poll
@@ -203,10 +205,14 @@ class Foreign(UnderLoad):
     def poll(self) -> Poll:
         """Poll the nodes for the chart: which one leads, and which do not answer."""
         survey = self._survey()
+        by_address = tuple(replace(member, name=member.rest) for member in survey.members)
+        headline = headline_of(survey if self.run_dir else replace(survey, members=by_address))
         if self.run_dir:  # Use the testbed's names, and omit silent nodes: the testbed reports those with the cause.
-            return Poll([Condition.of(survey.leader.name, LEADS)] if survey.leader else [])
+            leading = [Condition.of(survey.leader.name, LEADS)] if survey.leader else []
+            return Poll(leading, nodes=survey.names, headline=headline)
+        leading = [Condition.of(survey.leader.rest, LEADS)] if survey.leader else []
         silent = [Condition.of(member.rest, SILENT) for member in survey.members if member.status is None]
-        return Poll([Condition.of(survey.leader.rest, LEADS), *silent] if survey.leader else silent)
+        return Poll([*leading, *silent], nodes=self.addresses, headline=headline)
 
     def _survey(self) -> Survey:
         members = [Member(node.name, node.address, State.RUNNING) for node in self.nodes]

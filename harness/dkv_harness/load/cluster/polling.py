@@ -59,7 +59,9 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
             ended.update([each for each in absent if each not in ended and cluster.answers(each.node)])
         outdated = ended | {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
         polled = [each for each in poll.conditions if each not in outdated]
-        timeline.note_poll(CLOCK.now_s(), [*polled, *harmed], users(), poll.voters)
+        now_s = CLOCK.now_s()
+        timeline.note_poll(now_s, [*polled, *harmed], users(), poll.voters)
+        timeline.note_cluster(now_s, poll.nodes, poll.headline)
 
     def keep_polling() -> None:
         nonlocal poll, poll_began_s

@@ -9,7 +9,7 @@ import zlib
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate, chain, pairwise
 from typing import Any, NamedTuple
 
@@ -20,6 +20,7 @@ from dkv_harness.load.counters.latency import rounded
 from dkv_harness.load.counters.resources import Resources
 from dkv_harness.load.counters.shares import Shares
 from dkv_harness.results.percentiles import percentile
+from dkv_harness.survey.survey import Health
 
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
@@ -65,11 +66,24 @@ class Condition(NamedTuple):
         return cls(f"{node} {state}", state not in (LEADS, JOINS, LEAVES), node, state)
 
 
-class Poll(NamedTuple):
-    """The result of one poll of the cluster. ``voters`` is None if no leader has reported them."""
+class Headline(NamedTuple):
+    """The first line of ``dkv-harness status``. ``health`` is None if too little is known to judge the cluster."""
+
+    text: str
+    health: Health | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Poll:
+    """The result of one poll of the cluster. Two polls are equal if they found the same conditions and voters.
+
+    ``voters`` is None if no leader has reported them. ``nodes`` are the cluster's nodes, as the conditions name them.
+    """
 
     conditions: Sequence[Condition]
     voters: Collection[str] | None = None
+    nodes: Sequence[str] = field(default=(), compare=False)
+    headline: Headline | None = field(default=None, compare=False)
 
 
 class Usage(NamedTuple):
@@ -94,6 +108,15 @@ class Span:
         return f"{self.from_s - zero_s:.1f}{end} s"
 
 
+@dataclass(slots=True)
+class Membership:
+    """The time for which a node belonged to the cluster: from the first poll that listed it to the last."""
+
+    node: str
+    from_s: float
+    to_s: float
+
+
 class Timeline:
     """Requests, conditions and resource use over time.
 
@@ -105,6 +128,9 @@ class Timeline:
         self.resources = Resources()
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
+        self.memberships: list[Membership] = []
+        self.headline: Headline | None = None
+        """That of the latest poll."""
         self.cores: defaultdict[str, BySecond] = defaultdict(BySecond)
         self.memory_bytes: defaultdict[str, BySecond] = defaultdict(BySecond)
         self._succeeded = BySecond()
@@ -116,6 +142,7 @@ class Timeline:
         self._at_s = 0
         self._micros: defaultdict[int, int] = defaultdict(int)
         self._open: dict[Condition, Span] = {}
+        self._members: dict[str, Membership] = {}
         self._voters: Collection[str] | None = None
         self._used: dict[str, tuple[float, Usage]] = {}
 
@@ -128,9 +155,11 @@ class Timeline:
         """Leave out what was polled before ``zero_s``, which has just passed."""
         self.users = {zero_s: 0} | {at_s: count for at_s, count in self.users.items() if at_s >= zero_s}
         self.spans = list(self._open.values())
-        for span in self.spans:
-            span.from_s = max(span.from_s, zero_s)
-            span.to_s = max(span.to_s, zero_s)
+        self.memberships = list(self._members.values())
+        periods: list[Span | Membership] = [*self.spans, *self.memberships]
+        for period in periods:
+            period.from_s = max(period.from_s, zero_s)
+            period.to_s = max(period.to_s, zero_s)
 
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
         """Count a request that ended at ``now_s``."""
@@ -220,6 +249,18 @@ class Timeline:
             changes += [Condition.of(name, LEAVES) for name in before if name not in voters]
             self.spans += [Span(change, now_s, now_s) for change in changes]
             self._voters = voters
+
+    def note_cluster(self, now_s: float, nodes: Sequence[str], headline: Headline | None) -> None:
+        """Record the cluster's nodes and headline. A poll that has learnt no nodes ends no membership."""
+        self.headline = headline
+        for node in nodes:
+            if node not in self._members:
+                self._members[node] = Membership(node, now_s, now_s)
+                self.memberships.append(self._members[node])
+        if nodes:
+            self._members = {node: self._members[node] for node in nodes}
+        for membership in self._members.values():
+            membership.to_s = now_s
 
     def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:
         """Record some nodes' usage. A node's CPU time since its last record is spread over the seconds in between."""

@@ -3,51 +3,49 @@
 from __future__ import annotations
 
 import math
-import textwrap
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from html import escape
 
 from dkv.notation import counted
 from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.load.counters.resources import Quantity
-from dkv_harness.load.counters.timeline import Condition, Span, Timeline
+from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.pages import lanes, marks
+from dkv_harness.load.pages.drawing import (
+    BLUE,
+    BROWN,
+    CHARACTER,
+    FAINT,
+    GREEN,
+    GREY,
+    GRID,
+    LEFT,
+    PURPLE,
+    RED,
+    RIGHT,
+    WIDTH,
+    Axis,
+    bar,
+    text,
+)
 from dkv_harness.results import wording
 from dkv_harness.results.event_costs import Cost
-from dkv_harness.runtime.node_names import by_number, listed
+from dkv_harness.runtime.node_names import by_number
 
-WIDTH = 1150
-LEFT = 56
-RIGHT = 1120
 PANEL = 100
-"""The height of a plot, in pixels."""
 GAP = 44
-"""The height of the space for a plot's title."""
-TEXT = 20
-"""The height of a line of text."""
-BAR = 7
-"""The height of an event's or condition's bar."""
-CHARACTER = 8
-"""A generous mean width of a label's characters, in pixels. Only the browser knows the true one."""
-ALIKE_MAX = 5
-"""If more nodes than this have the same fault, as in a rolling restart, they share one row."""
-UPPER_PANELS = 2
-"""The number of plots above the rows of events: request rate and latency."""
-STEPS_MAX = 600
-"""The most steps in a line of the chart. In a longer test, each step covers several seconds."""
-GREEN = "var(--good)"
-RED = "var(--bad)"
-AMBER = "var(--warn)"
-BLUE = "var(--p50)"
-BROWN = "var(--p99)"
-GREY = "var(--ink-3)"
-FAINT = "var(--gone)"
-GRID = "var(--line)"
-NODE_COLOURS = (BLUE, BROWN, GREEN, "var(--fault)", "var(--ink)", "#cc79a7")
+"""The height of a plot, and of the space for its title, in pixels."""
+LOW_PANEL = 48
+LOW_GAP = 26
+"""The same in the main chart, which shares the first screen with Locust's statistics."""
+TEXT = 14
+"""The least distance between two labels of a y axis."""
+TITLE_RISE = 9
+"""How far a title is above its plot."""
+NODE_COLOURS = (BLUE, BROWN, GREEN, PURPLE, "var(--ink)", "#cc79a7")
 """The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
-LATENCY = "Latency of successes, ms"
+LATENCY = "Latency of successes"
 """The title of the only plot with a logarithmic axis: an election takes a thousand times as long as a read."""
 NODE_PANELS = {
     "Waiting for a core, % of the time": (Quantity.CORE_WAIT, 100),
@@ -63,62 +61,68 @@ Line = tuple[str, str, Mapping[int, float | None]]
 """A name, a colour and a value for each second. None leaves a gap."""
 
 
-@dataclass(frozen=True, slots=True)
-class Axis:
-    """The time axis. ``seconds`` has every second in which the test ran."""
-
-    seconds: range
-
-    @property
-    def steps(self) -> list[range]:
-        """The seconds that each step of a line covers.
-
-        The first and last second are left out: they are partial, and would look like a drop in the rate.
-        """
-        whole = self.seconds[1:-1]
-        size = self.step_s
-        return [whole[first : first + size] for first in range(0, len(whole), size)]
-
-    @property
-    def step_s(self) -> int:
-        return math.ceil(len(self.seconds) / STEPS_MAX)
-
-    def x(self, time_s: float) -> float:
-        """Return the horizontal position of a time, in pixels."""
-        return round(LEFT + (RIGHT - LEFT) * (time_s - self.seconds.start) / len(self.seconds), 1)
-
-
 def caption(timeline: Timeline) -> str:
-    """Return the text to show above the chart."""
+    """Return the text that explains the chart."""
     began = datetime.fromtimestamp(min(timeline.users), UTC)
-    legend = "Events are amber, faults red and shaded; point at a bar or a line for details."
-    return f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. {legend}"
+    return (
+        f"Seconds since {began:%Y-%m-%d %H:%M:%S} UTC. The numbers are those of the table of events, and the line "
+        "below one lasts until its recovery. Times with a fault are shaded. With several groups, the leader is that "
+        "of group 1. Point at a mark, a bar or a line for details."
+    )
 
 
 def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
-    """Draw the chart. The timeline must have at least one poll of the cluster; ``rows`` is the table of events.
+    """Draw throughput, latency, the events as numbered marks, and a lane for each node. The height has a limit.
 
-    Events and cluster conditions are drawn as bars directly below the rate and latency plots, above the other plots.
+    The timeline must have at least one poll of the cluster; ``rows`` is the table of events.
     """
-    axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
-    panels = _panels(timeline, axis)
-    events = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
-    bars_top = UPPER_PANELS * (PANEL + GAP) + BAR
-    bars, bars_bottom = _bar_rows(axis, bars_top, events, timeline.spans)
-    bars_height = bars_bottom - bars_top + 2 * TEXT
-    bottom = len(panels) * (PANEL + GAP) + bars_height
-    # The opacity is set on the SVG group, so that overlapping faults are no darker than a single one.
-    shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
-    parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
-    parts += _ticks(axis, bars_bottom + BAR)  # the bottom axis is a screen away from the events
-    for number, (title, lines) in enumerate(panels.items()):
-        parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * bars_height, title, lines)
-    return _image("Load and faults over time", [*parts, bars], bottom)
+    shown = lanes.of_timeline(timeline)
+    axis = _axis(timeline, shown)
+    events = marks.events_of(rows)
+    parts: list[str] = []
+    bottom = 0
+    for title, lines in _request_panels(timeline, axis).items():
+        parts += _panel(axis, bottom + LOW_GAP, title, lines, LOW_PANEL)
+        bottom += LOW_GAP + LOW_PANEL
+    if shown or events:
+        bottom += LOW_GAP
+        parts.append(_title(axis, bottom, "Nodes", lanes.LEGEND, "■"))
+        parts.append(marks.latest(events, bottom - TITLE_RISE))
+    if events:
+        parts += marks.draw(axis, bottom - 4, events)
+        bottom += marks.HEIGHT - 4
+    parts += lanes.draw(axis, bottom, shown)
+    bottom += lanes.HEIGHT * len(shown)
+    behind = [_shades(axis, timeline, LOW_GAP, bottom), marks.guides(axis, LOW_GAP, bottom, events)]
+    return _image("Load and faults over time", [*behind, *parts, *_ticks(axis, bottom)], bottom)
+
+
+def all_lanes_svg(timeline: Timeline) -> str:
+    """Draw a lane for each node, or return "" if the main chart has them all."""
+    every = lanes.of_timeline(timeline, nodes_max=None)
+    if len(every) == len(lanes.of_timeline(timeline)):
+        return ""
+    axis = _axis(timeline, every)
+    bottom = LOW_GAP + lanes.HEIGHT * len(every)
+    parts = [_title(axis, LOW_GAP, "All nodes", lanes.LEGEND, "■"), *lanes.draw(axis, LOW_GAP, every)]
+    return _image("All nodes over time", [*parts, *_ticks(axis, bottom)], bottom)
+
+
+def usage_svg(timeline: Timeline) -> str:
+    """Draw the number of users, each node's CPU and memory, and the busiest node's share of the requests."""
+    axis = _axis(timeline)
+    parts: list[str] = []
+    bottom = 0
+    for title, lines in _usage_panels(timeline, axis).items():
+        parts += _panel(axis, bottom + GAP, title, lines)
+        bottom += GAP + PANEL
+    shades = _shades(axis, timeline, GAP, bottom)
+    return _image("Users, CPU and memory over time", [shades, *parts, *_ticks(axis, bottom)], bottom)
 
 
 def resources_svg(timeline: Timeline) -> str:
     """Draw what the nodes, Locust and other programs used and waited for. What was never seen has no plot."""
-    axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
+    axis = _axis(timeline)
     resources = timeline.resources
     steps = axis.steps
 
@@ -146,52 +150,27 @@ def resources_svg(timeline: Timeline) -> str:
     return _image("Resources over time", [*parts, *_ticks(axis, bottom)], bottom)
 
 
+def _axis(timeline: Timeline, named: Sequence[lanes.Lane] = ()) -> Axis:
+    """Return the test's time axis, with room at its left for the names of these lanes."""
+    left = max([LEFT, *(CHARACTER * (len(lane.short_name) + 1) for lane in named)])
+    return Axis(range(min(timeline.users), max(timeline.users) + 1), left)
+
+
+def _shades(axis: Axis, timeline: Timeline, top: int, bottom: int) -> str:
+    """Shade the times with a fault. The group has the opacity, so that overlapping faults are no darker than one."""
+    faults = [span for span in timeline.spans if span.condition.is_fault]
+    return f'<g opacity=".08">{"".join(bar(axis, span, top, bottom - top, RED) for span in faults)}</g>'
+
+
 def _image(label: str, parts: Sequence[str], bottom: int) -> str:
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 26}" font-size="13" role="img" '
         'fill="var(--ink)" style="background:var(--panel);font-family:var(--sans)" '
         f'aria-label="{label}">{"".join(parts)}</svg>'
     )
 
 
-def _bar_rows(axis: Axis, top: int, events: Sequence[Span], conditions: Sequence[Span]) -> tuple[str, int]:
-    """Draw a row for each event and condition, with its whole label above its first bar. Also return where they end."""
-    parts = []
-    for colour, spans in [*((AMBER, [event]) for event in events), *(("", each) for each in _alike(conditions))]:
-        labels = dict.fromkeys(span.condition.label for span in spans)
-        nodes = sorted((each.partition(" ")[0].rstrip(":") for each in labels), key=by_number)
-        label = spans[0].condition.label
-        if len(labels) > 1:
-            label = f"{listed(nodes)} {label.partition(' ')[2]}"
-        lines = textwrap.wrap(label, int((RIGHT - LEFT) / CHARACTER))
-        left = max(LEFT, min(axis.x(spans[0].from_s), RIGHT - CHARACTER * len(label)))
-        parts += [_text(left, top + TEXT * number - 3, line, "start") for number, line in enumerate(lines, 1)]
-        top += TEXT * len(lines) + BAR
-        parts.append(f'<path d="M{LEFT} {top - BAR / 2}H{RIGHT}" stroke="{GRID}"/>')
-        parts += [_bar(axis, span, top - BAR, BAR, colour) for span in spans]
-    return "".join(parts), top
-
-
-def _alike(spans: Sequence[Span]) -> list[list[Span]]:
-    """Divide spans into rows, with the faults last. A node's fault has a label that begins with that node."""
-    faults = {span.condition: span.condition.label.partition(" ")[2] for span in spans if span.condition.is_fault}
-    counts = Counter(faults.values())
-    rows = dict[str, list[Span]]()
-    for span in sorted(spans, key=lambda span: span.condition.is_fault):
-        fault = faults.get(span.condition, "")
-        rows.setdefault(fault if counts[fault] > ALIKE_MAX else span.condition.label, []).append(span)
-    return list(rows.values())
-
-
-def _cost_span(number: int, row: Cost) -> Span:
-    """Return an event's span: from its command, or a request under way that it delayed, until latency recovered."""
-    window = row.window
-    from_s = min(row.disturbed_from_s or math.inf, window.at_s)
-    recovered_s = min(window.at_s + (row.recovery_ms or 0) / 1e3, window.to_s or math.inf)
-    return Span(Condition(f"{number}. {window.title}"), from_s, max(from_s, window.done_s, recovered_s))
-
-
-def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
+def _request_panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
     rates: tuple[dict[int, float], ...] = ({}, {})
     latencies: dict[float, dict[int, float | None]] = {50: {}, 99: {}, 100: {}}
     for step in axis.steps:
@@ -200,9 +179,14 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
         rates[1][step.start] = failed / len(step)
         for per_cent, values in latencies.items():
             values[step.start] = percentiles_ms[per_cent]
-    panels: dict[str, list[Line]] = {
+    return {
         "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
         LATENCY: [("p50", BLUE, latencies[50]), ("p99", BROWN, latencies[99]), ("longest", GREY, latencies[100])],
+    }
+
+
+def _usage_panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
+    panels: dict[str, list[Line]] = {
         "Users": [
             ("running", BLUE, _means(axis, lambda step: [timeline.users[at] for at in step if at in timeline.users]))
         ],
@@ -234,25 +218,37 @@ def _means(axis: Axis, during: Callable[[range], Sequence[float]], factor: float
     return {at: factor * sum(those) / len(those) if those else None for at, those in known.items()}
 
 
-def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:
+def _title(axis: Axis, top: int, title: str, named: Sequence[tuple[str, str]], sign: str = "—") -> str:
+    """Draw the title of the plot that begins at ``top``, and the name of each of its colours."""
+    legend = "".join(f'<tspan dx="16" fill="{colour}">{sign} {escape(name)}</tspan>' for name, colour in named)
+    return f'<text x="{axis.left}" y="{top - TITLE_RISE}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
+
+
+def _panel(axis: Axis, top: int, title: str, lines: list[Line], height: int = PANEL) -> Iterator[str]:
     ticks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
     named = [(name, colour) for name, colour, _ in lines if colour != FAINT]
     named += [(counted(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
-    legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour in named)
-    yield f'<text x="{LEFT}" y="{top - 10}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
+    yield _title(axis, top, title, named)
+    labelled = ticks[:: -math.ceil(TEXT * (len(ticks) - 1) / height)]  # From the top, as many as have room.
     for tick in ticks:
-        y = top + PANEL * (1 - share_of(tick))
-        yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(tick))
+        y = top + height * (1 - share_of(tick))
+        yield f'<path d="M{axis.left} {y:.1f}H{RIGHT}" stroke="{GRID}"/>'
+        if tick in labelled:
+            yield text(axis.left - 8, y + 4, _with_unit(tick) if title == LATENCY else wording.short(tick))
     for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
         steps = []
         pen = "M"
         for at, value in values.items():
             if value is not None:
                 end_s = min(at + axis.step_s, axis.seconds[-1])
-                steps.append(f"{pen}{axis.x(at)} {top + PANEL * (1 - share_of(value)):.1f}H{axis.x(end_s)}")
+                steps.append(f"{pen}{axis.x(at)} {top + height * (1 - share_of(value)):.1f}H{axis.x(end_s)}")
             pen = "M" if value is None else "L"
         style = f'fill="none" stroke="{colour}" stroke-width="{1 if colour in (GREY, FAINT) else 2}"'
         yield f'<path d="{"".join(steps)}" {style}><title>{escape(name)}</title></path>'
+
+
+def _with_unit(latency_ms: float) -> str:
+    return f"{latency_ms:g} ms" if latency_ms < 1_000 else f"{latency_ms / 1_000:g} s"
 
 
 def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], Callable[[float], float]]:
@@ -266,24 +262,10 @@ def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], 
 
 
 def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
-    yield f'<path d="M{LEFT} {bottom}H{RIGHT}" stroke="{GREY}"/>'
+    yield f'<path d="M{axis.left} {bottom}H{RIGHT}" stroke="{GREY}"/>'
     for at in axis.seconds[:: _round_up(len(axis.seconds) / 12)]:
         yield f'<path d="M{axis.x(at)} {bottom}v5" stroke="{GREY}"/>'
-        yield _text(axis.x(at), bottom + 20, f"{at - axis.seconds.start} s", "middle")
-
-
-def _bar(axis: Axis, span: Span, top: int, height: int, colour: str = "") -> str:
-    left = axis.x(span.from_s)
-    zero_s = axis.seconds.start
-    title = f"{escape(span.condition.label)}: {span.when(zero_s)}"
-    return (
-        f'<rect x="{left}" y="{top}" width="{max(axis.x(span.to_s) - left, 4):.1f}" height="{height}" '
-        f'fill="{colour or (RED if span.condition.is_fault else GREEN)}"><title>{title}</title></rect>'
-    )
-
-
-def _text(x: float, y: float, text: str, anchor: str = "end") -> str:
-    return f'<text x="{x}" y="{y:.1f}" text-anchor="{anchor}">{escape(text)}</text>'
+        yield text(axis.x(at), bottom + 19, f"{at - axis.seconds.start} s", "middle")
 
 
 def _round_up(value: float) -> int:

@@ -1,4 +1,4 @@
-"""Adds dkv's section to Locust's web UI and HTML reports: the verdict, the table of events and the chart."""
+"""Adds dkv's section to Locust's web UI and HTML reports: the headline, the verdict, the chart and the events."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from typing import Any
 import gevent
 
 from dkv.protocol.addresses import is_loopback
-from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.counters.timeline import Headline, Timeline
 from dkv_harness.load.options.flags import note_typed_keys, parse_keys
-from dkv_harness.load.pages import chart
+from dkv_harness.load.pages import chart, drawing
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.report import theme
@@ -24,13 +24,16 @@ from dkv_harness.results import event_costs, record, wording
 from dkv_harness.results.event_costs import Cost
 from dkv_harness.results.record import Affects, Result
 from dkv_harness.runtime.masking import masked
+from dkv_harness.survey.survey import Health
 
 MARK = 'id="dkv-timeline"'
 ROOT = '<div id="root">'
 ROUTE = "dkv/section"
-RED = chart.RED
-GREEN = chart.GREEN
-AMBER = chart.AMBER
+RED = drawing.RED
+GREEN = drawing.GREEN
+AMBER = drawing.AMBER
+HEALTH_COLOURS = {Health.HEALTHY: GREEN, Health.DEGRADED: AMBER, None: drawing.GREY}
+"""The colour of the headline for each health. Any other health is red."""
 GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
@@ -72,6 +75,19 @@ def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
         return ""
     body = f"<b>{escape(title)}</b>" + "".join(f"<div>{escape(line)}</div>" for line in lines)
     return f'<div class="dkv"><div class="banner" role="status" style="--tone:{colour}">{body}</div></div>'
+
+
+def headline(latest: Headline | None, *, is_over: bool = False) -> str:
+    """Render the cluster's headline, or "" if there is none. After a test the cluster is no longer polled."""
+    if latest is None:
+        return ""
+    word, dot, facts = masked(latest.text).partition(" · ")
+    when = "At the test&#39;s end: " if is_over else ""
+    colour = HEALTH_COLOURS.get(latest.health, RED)
+    return (
+        f'<div class="dkv"><p class="headline" style="--tone:{colour}" title="{escape(word + dot + facts)}">'
+        f"{when}<b>{escape(word)}</b> {escape(facts)}</p></div>"
+    )
 
 
 def verdict_banner(verdict: Verdict) -> str:
@@ -126,7 +142,7 @@ def _profile_section(timeline: Timeline, result: Result) -> str:
     return (
         f'<section class="dkv" id="dkv-profile"><h2>Where the time went</h2>'
         f"{paragraphs([profile_text.cause(result)])}{latencies}{table}"
-        f'{paragraphs(remarks)}<div class="scroll">{chart.resources_svg(timeline)}</div></section>'
+        f"{paragraphs(remarks)}{_scrolling(chart.resources_svg(timeline))}</section>"
     )
 
 
@@ -138,24 +154,45 @@ def section(
     is_closed_loop: bool = False,
     conditions: str = "",
 ) -> str:
-    """Render the table of events and the charts, or "" if nothing was recorded. A running test has no ``result``."""
+    """Render the charts and the table of events, or "" if nothing was recorded. A running test has no ``result``."""
     if not timeline.users:
         return ""
-    legend = f"{event_costs.LEGEND}. The events' longest stall is marked"
-    lines = [legend, *event_costs.remarks(rows), *([CLOSED_LOOP] if is_closed_loop else [])]
-    remarks = " ".join(f"{escape(line[0].upper() + line[1:])}." for line in lines)
-    mark = record.mark(Affects.EVENTS, [result] if result else [])
-    if mark:
-        remarks += f" {record.MARK_LEGEND}"
-    profile = _profile_section(timeline, result) if result else ""
-    events = f'<div class="dkv">{_table(rows, timeline.zero_s, mark)}<p>{remarks}</p></div>' if rows else ""
-    caption = chart.caption(timeline)
+    main = f'<section class="dkv" {MARK}><h2>Load and faults</h2>{_scrolling(chart.svg(timeline, rows))}</section>'
+    notes = [chart.caption(timeline)]
     if conditions:
-        caption += f" Conditions: {escape(conditions)}."
-    return (
-        f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{caption}</p>'
-        f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>{profile}'
-    )
+        notes.append(f"Conditions: {conditions}.")
+    events = ""
+    if rows:
+        events = _events(rows, timeline.zero_s, result)
+        notes.append(_sentences([event_costs.LEGEND, "the events' longest stall is marked"]))
+    if rows and is_closed_loop:
+        notes.append(_sentences([CLOSED_LOOP]))
+    details = _details("notes", "Notes on the chart and the columns", paragraphs(notes))
+    details += _details("usage", "Users, CPU and memory", _scrolling(chart.usage_svg(timeline)))
+    if all_lanes := chart.all_lanes_svg(timeline):
+        details += _details("lanes", "All nodes", _scrolling(all_lanes))
+    profile = _profile_section(timeline, result) if result else ""
+    return f'{main}<section class="dkv" id="dkv-events">{events}{details}</section>{profile}'
+
+
+def _scrolling(image: str) -> str:
+    return f'<div class="scroll">{image}</div>'
+
+
+def _details(name: str, summary: str, markup: str) -> str:
+    """Put ``markup`` behind a click. By its ``name``, the page's script keeps it open."""
+    return f'<details id="dkv-{name}"><summary>{summary}</summary>{markup}</details>'
+
+
+def _sentences(lines: Iterable[str]) -> str:
+    return " ".join(f"{line[0].upper()}{line[1:]}." for line in lines)
+
+
+def _events(rows: Sequence[Cost], zero_s: float, result: Result | None) -> str:
+    """Render the table of events, and the remarks on this test's rows."""
+    mark = record.mark(Affects.EVENTS, [result] if result else [])
+    remarks = [_sentences(event_costs.remarks(rows)), record.MARK_LEGEND if mark else ""]
+    return f"<h2>Events</h2>{_table(rows, zero_s, mark)}{paragraphs(filter(None, remarks))}"
 
 
 def _table(rows: Sequence[Cost], zero_s: float, mark: str) -> str:

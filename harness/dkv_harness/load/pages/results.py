@@ -163,7 +163,10 @@ def write(path: Path, outcome: Outcome) -> None:
     _write_rows(path / SECONDS, _seconds(outcome.timeline))
     if outcome.listed:
         files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.costs, outcome.timeline.zero_s))
-    images = {"timeline": chart.svg(outcome.timeline, outcome.verdict.costs)} if outcome.timeline.users else {}
+    images = {}
+    if outcome.timeline.users:
+        images["timeline"] = chart.svg(outcome.timeline, outcome.verdict.costs)
+        images["usage"] = chart.usage_svg(outcome.timeline)
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
@@ -408,7 +411,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
         if stem == "timeline":
             is_closed_loop = not verdict.plan.rate_per_s
             parts.append(section(outcome.timeline, verdict.costs, verdict.result, is_closed_loop=is_closed_loop))
-        else:
+        elif stem != "usage":  # The timeline's section has it.
             parts.append(picture(stem, image))
     table = escape("\n".join(outcome.figures))
     parts.append(f'<div class="dkv"><h2>Terminal summary</h2><pre class="scroll">{table}</pre></div>')

@@ -475,9 +475,10 @@ class CoordinatingRun(Run):
             top += page.banner("Not applied", self._warnings, page.AMBER)
             top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
         result = self.verdict.result if self.verdict else None
-        return top + page.section(
+        section = page.section(
             self.timeline, rows, result, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
         )
+        return page.headline(self.timeline.headline, is_over=self.verdict is not None) + top + section
 
 
 class LocalRun(CoordinatingRun, SendingRun):

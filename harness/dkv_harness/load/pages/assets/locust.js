@@ -11,9 +11,18 @@ setInterval(() => {
 
 function show(section, markup) {
   if (markup === section.markup) return; // selected text stays selected
-  const scrolled = [...section.querySelectorAll('.scroll')].map((box) => box.scrollLeft);
+  const all = (selector) => [...section.querySelectorAll(selector)];
+  const lefts = all('.scroll').map((box) => box.scrollLeft);
+  const tops = all('.banner').map((box) => box.scrollTop);
+  const opened = all('details[open]').map((details) => details.id);
+  const focused = section.querySelector('summary:focus')?.parentElement.id;
   section.innerHTML = section.markup = markup;
-  section.querySelectorAll('.scroll').forEach((box, i) => { box.scrollLeft = scrolled[i] ?? 0; });
+  for (const details of all('details')) {
+    details.open = opened.includes(details.id);
+    if (details.id === focused) details.firstElementChild.focus({ preventScroll: true });
+  }
+  all('.scroll').forEach((box, i) => { box.scrollLeft = lefts[i] ?? 0; });
+  all('.banner').forEach((box, i) => { box.scrollTop = tops[i] ?? 0; });
 }
 
 async function refresh(section) {
