@@ -234,7 +234,7 @@ def _panel(axis: Axis, top: int, title: str, lines: list[Line], height: int = PA
         y = top + height * (1 - share_of(tick))
         yield f'<path d="M{axis.left} {y:.1f}H{RIGHT}" stroke="{GRID}"/>'
         if tick in labelled:
-            yield text(axis.left - 8, y + 4, _with_unit(tick) if title == LATENCY else wording.short(tick))
+            yield text(axis.left - 8, y + 4, wording.short_duration(tick) if title == LATENCY else wording.short(tick))
     for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
         steps = []
         pen = "M"
@@ -245,10 +245,6 @@ def _panel(axis: Axis, top: int, title: str, lines: list[Line], height: int = PA
             pen = "M" if value is None else "L"
         style = f'fill="none" stroke="{colour}" stroke-width="{1 if colour in (GREY, FAINT) else 2}"'
         yield f'<path d="{"".join(steps)}" {style}><title>{escape(name)}</title></path>'
-
-
-def _with_unit(latency_ms: float) -> str:
-    return f"{latency_ms:g} ms" if latency_ms < 1_000 else f"{latency_ms / 1_000:g} s"
 
 
 def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], Callable[[float], float]]:
