@@ -191,14 +191,14 @@ def main() -> None:
         process.wait()
         KEPT.mkdir(exist_ok=True)
         with tarfile.open(NEWEST_SHARDED if is_sharded else NEWEST, "w:xz") as archive:
-            archive.add(Path(folder, "n1"), "n1", filter=_nobodys)
+            archive.add(Path(folder, "n1"), "n1", filter=without_owner)
             data = json.dumps({"keys": want, "locks": tokens, "batches": batches}, indent=1).encode()
             about = tarfile.TarInfo("want.json")
             about.size = len(data)
             archive.addfile(about, io.BytesIO(data))
 
 
-def _nobodys(member: tarfile.TarInfo) -> tarfile.TarInfo:
+def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.uid = member.gid = 0
     member.uname = member.gname = ""
     return member

@@ -1,0 +1,78 @@
+"""A job works in the result folders of released versions as it did before: see ``kept_results``."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from dkv_harness.measure.locust_words import USERS_FILE
+
+import dkv
+from tests.system.kept_data import unpack
+from tests.system.kept_results import KEPT, TIMEOUT_S, command
+
+pytestmark = pytest.mark.slow
+HAS_NO_VIOLATION = (0, 2)
+"""The exit codes of a chaos run. On a busy machine, so short a run may be undecided."""
+
+
+@pytest.fixture(params=sorted(KEPT.glob("*.tar.xz")), ids=lambda path: path.name, autouse=True)
+def folders(request, tmp_path, monkeypatch):
+    unpack(request.param, tmp_path)
+    monkeypatch.chdir(tmp_path)
+
+
+def run(program, *words):
+    words = [sys.executable, "-m", program.replace("-", "_"), *words]
+    return subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+def version_of(folder):
+    return json.loads(Path(folder, "manifest.json").read_text())["versions"]["dkv"].split()[0]
+
+
+@pytest.mark.parametrize("name", ["chaos", "episodes"])
+def test_a_chaos_run_is_checked_and_reported_again(name):
+    report = Path(name, "seed-1", "report.html")
+    report.unlink()
+    for verb in ("check", "report"):
+        done = run("dkv-harness", verb, f"{name}/seed-1")
+        assert done.returncode == 0, done.stdout
+    assert report.exists()
+
+
+@pytest.mark.parametrize("name", ["chaos", "episodes"])
+def test_the_same_chaos_command_runs_again_in_its_folder(name):
+    done = run(*command(name, USERS_FILE))
+    assert done.returncode in HAS_NO_VIOLATION, done.stdout
+    assert version_of(f"{name}/seed-1") == dkv.__version__
+
+
+@pytest.mark.parametrize("name", ["chaos", "episodes"])
+def test_a_chaos_run_is_replayed(name):
+    done = run("dkv-harness", "chaos", "--replay", f"{name}/seed-1", "--out", "replay")
+    assert done.returncode in HAS_NO_VIOLATION, done.stdout
+    assert Path("replay", "verdict.json").exists()
+
+
+@pytest.mark.parametrize(("name", "code"), [("locust", 1), ("measure", 64)])
+def test_the_same_load_test_leaves_its_folder_alone(name, code):
+    before = files_in(name)
+    done = run(*command(name, USERS_FILE))
+    assert done.returncode == code, done.stdout
+    assert files_in(name) == before
+
+
+@pytest.mark.parametrize("name", ["locust", "measure"])
+def test_a_load_test_is_a_baseline_for_a_new_one(name):
+    done = run(*command(name, USERS_FILE, "new"))
+    assert done.returncode == 0, done.stdout
+    told = run("dkv-harness", "compare", name, "new").stdout
+    (stall,) = (line for line in told.splitlines() if "ms stall" in line)
+    assert stall.endswith(("no difference seen", "slower", "faster")), told
+    assert "define these differently" not in told
