@@ -54,7 +54,7 @@ class FeedEntry(msgspec.Struct, frozen=True):
     node: str = ""
 
 
-def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
+def events_between(before: Poll | None, after: Poll) -> list[FeedEntry]:
     """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
     at_s = after.at_s
     now = after.survey
@@ -128,10 +128,10 @@ class Gap(msgspec.Struct, frozen=True):
     open: bool = False
 
 
-def updated_leaderships(reigns: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
+def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
     """Return the leaderships updated by one more poll, without those that ended more than KEPT_S ago."""
-    before = reigns[:-1]
-    last = reigns[-1] if reigns else None
+    before = leader_terms[:-1]
+    last = leader_terms[-1] if leader_terms else None
     latest: tuple[Leadership, ...]
     leader = poll.survey.leader
     if leader is None:
@@ -143,28 +143,28 @@ def updated_leaderships(reigns: tuple[Leadership, ...], poll: Poll) -> tuple[Lea
     else:
         new = Leadership(leader.name, poll.survey.term, poll.at_s, poll.at_s)
         latest = (new,) if last is None else (msgspec.structs.replace(last, until_s=_last_sign_s(last, poll)), new)
-    return tuple(reign for reign in before if reign.until_s > poll.at_s - KEPT_S) + latest
+    return tuple(leadership for leadership in before if leadership.until_s > poll.at_s - KEPT_S) + latest
 
 
-def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
+def gaps(leader_terms: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
     """Return the gaps between the leaderships, and the open gap after the last one if there is no leader."""
-    found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(reigns)]
-    if reigns and reigns[-1].missed:
-        found.append(Gap(reigns[-1].until_s, now_s, open=True))
+    found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(leader_terms)]
+    if leader_terms and leader_terms[-1].missed:
+        found.append(Gap(leader_terms[-1].until_s, now_s, open=True))
     return tuple(found)
 
 
-def _last_sign_s(reign: Leadership, poll: Poll) -> float:
+def _last_sign_s(leadership: Leadership, poll: Poll) -> float:
     """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended.
 
     If the leader is cut off, only the nodes beyond the cut count. The leader and its side go on hearing from it.
     """
-    beyond = {receiver for sender, receiver in poll.survey.cuts if sender == reign.leader}
+    beyond = {receiver for sender, receiver in poll.survey.cuts if sender == leadership.leader}
     heard = [
         poll.at_s - (status.leader_contact_s or 0.0)
         for name, status in poll.survey.statuses.items()
         if (name in beyond or not beyond)
         and status.leader is not None
-        and (status.leader.id, status.term) == (reign.leader, reign.term)
+        and (status.leader.id, status.term) == (leadership.leader, leadership.term)
     ]
-    return max(reign.until_s, poll.ends.get(reign.leader, 0.0), *heard)
+    return max(leadership.until_s, poll.ends.get(leadership.leader, 0.0), *heard)

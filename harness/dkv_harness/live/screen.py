@@ -122,14 +122,14 @@ def _timeline(dashboard: Dashboard, card: Card, size: int) -> Text:
     step_s = KEPT_S / size
     begin_s = dashboard.at_s - KEPT_S
     cells = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
-    for reign in dashboard.reigns:
-        if reign.leader == card.name:
-            first, last = (int((at_s - begin_s) / step_s) for at_s in (reign.since_s, reign.until_s))
+    for leadership in dashboard.reigns:
+        if leadership.leader == card.name:
+            first, last = (int((at_s - begin_s) / step_s) for at_s in (leadership.since_s, leadership.until_s))
             for number in range(max(0, first), min(size - 1, last) + 1):
-                cells[number] = ("━", term_style(reign.term))
-    for happening in dashboard.happenings:
-        if happening.node == card.name and happening.kind in SYMBOLS and happening.at_s >= begin_s:
-            cells[min(size - 1, int((happening.at_s - begin_s) / step_s))] = (SYMBOLS[happening.kind], "bold")
+                cells[number] = ("━", term_style(leadership.term))
+    for event in dashboard.happenings:
+        if event.node == card.name and event.kind in SYMBOLS and event.at_s >= begin_s:
+            cells[min(size - 1, int((event.at_s - begin_s) / step_s))] = (SYMBOLS[event.kind], "bold")
     return Text.assemble(*cells)
 
 
@@ -162,7 +162,7 @@ KIND_STYLE = {
     "trouble": "yellow",
 }
 ROUTES_MAX = 4
-OPINIONS_MAX = 3
+DISAGREEMENTS_MAX = 3
 BROKEN_MIN = 2
 AROUND = 12
 """The number of terminal rows that are reserved for everything but the table of nodes."""
@@ -190,7 +190,7 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     if dashboard.cards:
         lines += table(dashboard, width, max(1, height - AROUND))
         lines += _groups(dashboard, max(1, height - len(lines) - BELOW_GROUPS))
-        lines += [Text(), *_clients(dashboard), *_opinions(dashboard, width), Text()]
+        lines += [Text(), *_clients(dashboard), *_disagreements(dashboard, width), Text()]
     lines = [*lines, *_feed(dashboard, width)][: height - 1]
     lines.append(Text(FOOT, DIM))
     for line in lines:
@@ -246,18 +246,18 @@ def _route(row: Route) -> Text:
     return line
 
 
-def _opinions(dashboard: Dashboard, width: int) -> list[Text]:
-    lines = [line for opinion in dashboard.disagreements[:OPINIONS_MAX] for line in wrap(opinion, width)]
+def _disagreements(dashboard: Dashboard, width: int) -> list[Text]:
+    lines = [line for text in dashboard.disagreements[:DISAGREEMENTS_MAX] for line in wrap(text, width)]
     agreement = [] if dashboard.adapted else [Text("no disagreement among the nodes", DIM)]
     return [Text(line, BAD) for line in lines] or agreement
 
 
 def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
     """Yield the lines of the feed, newest first, each event with its time."""
-    for happening in reversed(dashboard.happenings):
-        at = clock(happening.at_s)
-        for line in wrap(happening.text, max(1, width - len(at) - 2)):
-            yield Text.assemble((at, DIM), "  ", (line, KIND_STYLE.get(happening.kind, "")))
+    for event in reversed(dashboard.happenings):
+        at = clock(event.at_s)
+        for line in wrap(event.text, max(1, width - len(at) - 2)):
+            yield Text.assemble((at, DIM), "  ", (line, KIND_STYLE.get(event.kind, "")))
             at = " " * len(at)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dkv_harness.cluster.views.placement import placement
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.meters import Meters, Traffic, traffic
-from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, gaps, happenings, updated_leaderships
+from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, events_between, gaps, updated_leaderships
 from dkv_harness.survey.status import Digest
 
 LASTING_S = 1.5
@@ -27,25 +27,25 @@ Digests = Mapping[int, Mapping[str, str]]
 """For each log index, the digest that each node reported at that index."""
 
 
-def opinions(poll: Poll) -> list[str]:
+def disagreements(poll: Poll) -> list[str]:
     """Return a sentence for each way in which nodes disagree with the leader about the leader or the voters."""
     leader = poll.survey.leader
     if leader is None or leader.status is None:
         return []
-    held: dict[str, list[str]] = {}
+    views: dict[str, list[str]] = {}
     for name, status in poll.survey.statuses.items():
         if name == leader.name or (poll.survey.is_adapted and status.role == "follower"):
             continue
         if status.role == "leader":
-            held.setdefault(f"leads as well (term {status.term})", []).append(name)
+            views.setdefault(f"leads as well (term {status.term})", []).append(name)
         elif status.leader is None:
-            held.setdefault(f"knows of no leader (term {status.term})", []).append(name)
+            views.setdefault(f"knows of no leader (term {status.term})", []).append(name)
         elif status.leader.id != leader.name:
-            held.setdefault(f"considers {status.leader.id} the leader (term {status.term})", []).append(name)
+            views.setdefault(f"considers {status.leader.id} the leader (term {status.term})", []).append(name)
         if (voters := status.voters) != leader.status.voters:
-            held.setdefault(f"counts other voters ({', '.join(voters)})", []).append(name)
+            views.setdefault(f"counts other voters ({', '.join(voters)})", []).append(name)
     by = f"{leader.name} leads term {leader.status.term}"
-    return [f"{by}, but {name} {opinion}" for opinion, names in held.items() for name in [" and ".join(names)]]
+    return [f"{by}, but {name} {view}" for view, names in views.items() for name in [" and ".join(names)]]
 
 
 def lasting(since_s: Mapping[str, float], sentences: list[str], now_s: float) -> dict[str, float]:
@@ -82,7 +82,7 @@ def _differ(digests: Mapping[str, str]) -> bool:
     return len({*digests.values()}) > 1
 
 
-HAPPENINGS_KEPT = 200
+EVENTS_KEPT = 200
 
 
 class Timeline:
@@ -91,8 +91,8 @@ class Timeline:
     def __init__(self) -> None:
         self._last: Poll | None = None
         self._since_s = 0.0
-        self._reigns: tuple[Leadership, ...] = ()
-        self._happenings: tuple[FeedEntry, ...] = ()
+        self._leader_terms: tuple[Leadership, ...] = ()
+        self._events: tuple[FeedEntry, ...] = ()
         self._meters: Mapping[str, Meters] = {}
         self._earlier_meters: dict[str, Meters] = {}
         self._traffic = Traffic()
@@ -104,9 +104,9 @@ class Timeline:
         self._since_s = self._since_s or poll.at_s
         if self._last is not None and poll.supervisor != self._last.supervisor:
             self._digests = {}  # The cluster was started anew, perhaps with other data.
-        self._reigns = updated_leaderships(self._reigns, poll)
-        self._happenings = (*self._happenings, *happenings(self._last, poll))[-HAPPENINGS_KEPT:]
-        self._disagreeing_since_s = lasting(self._disagreeing_since_s, opinions(poll), poll.at_s)
+        self._leader_terms = updated_leaderships(self._leader_terms, poll)
+        self._events = (*self._events, *events_between(self._last, poll))[-EVENTS_KEPT:]
+        self._disagreeing_since_s = lasting(self._disagreeing_since_s, disagreements(poll), poll.at_s)
         self._remember(poll)
         self._measure(poll)
         self._last = poll
@@ -121,9 +121,9 @@ class Timeline:
             fault_names=tuple(dict.fromkeys(fault.name for fault in poll.broken.active())),
             can_cut=poll.can_cut,
             traffic=self._traffic,
-            reigns=self._reigns,
-            gaps=tuple(gap for gap in gaps(self._reigns, poll.at_s) if gap.until_s > poll.at_s - KEPT_S),
-            happenings=self._happenings,
+            reigns=self._leader_terms,
+            gaps=tuple(gap for gap in gaps(self._leader_terms, poll.at_s) if gap.until_s > poll.at_s - KEPT_S),
+            happenings=self._events,
             disagreements=(*self._damage(), *self._lasting(poll.at_s)),
             placement=placement(poll.survey),
             adapted=poll.survey.is_adapted,

@@ -9,7 +9,7 @@ function showTimeline(dashboard) {
   const spanS = Math.max(SPAN_S_MIN, Math.min(SPAN_S_MAX, dashboard.at_s - dashboard.since_s));
   const share = (atS) => 1 - (dashboard.at_s - atS) / spanS;
   const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
-  const named = new Set([...dashboard.reigns.map((reign) => reign.leader), ...shown.map((one) => one.node)]);
+  const named = new Set([...dashboard.reigns.map((leadership) => leadership.leader), ...shown.map((one) => one.node)]);
   const rows = dashboard.cards.filter((card) => dashboard.cards.length <= FEW_NODES_MAX || named.has(card.name)).map((card) => make('div', {
     className: 'row',
     children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: trackOf(card, dashboard, shown, share) })],
@@ -20,11 +20,11 @@ function showTimeline(dashboard) {
 }
 
 function trackOf(card, dashboard, shown, share) {
-  const reigns = dashboard.reigns.filter((reign) => reign.leader === card.name && share(reign.until_s) > 0).map((reign) => {
-    const bar = make('i', { title: `${card.name} leads term ${reign.term}` });
-    bar.style.left = percent(share(reign.since_s));
-    bar.style.right = percent(1 - share(reign.until_s));
-    bar.style.backgroundColor = termColour(reign.term);
+  const bars = dashboard.reigns.filter((leadership) => leadership.leader === card.name && share(leadership.until_s) > 0).map((leadership) => {
+    const bar = make('i', { title: `${card.name} leads term ${leadership.term}` });
+    bar.style.left = percent(share(leadership.since_s));
+    bar.style.right = percent(1 - share(leadership.until_s));
+    bar.style.backgroundColor = termColour(leadership.term);
     return bar;
   });
   const flags = shown.filter((one) => one.node === card.name && one.kind in FLAGS).map((one) => {
@@ -34,7 +34,7 @@ function trackOf(card, dashboard, shown, share) {
   });
   const watched = make('i', { className: 'watched' });
   watched.style.left = percent(share(dashboard.since_s));
-  return [watched, ...reigns, ...flags];
+  return [watched, ...bars, ...flags];
 }
 
 function linkMarkers(shown, share) {
