@@ -56,7 +56,11 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
     "cluster.",
 )
 def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
-    """Show the cluster live in a browser, with controls, until Ctrl-C."""
+    """Show the cluster live in a browser, with controls, until Ctrl-C.
+
+    The page plots the leaders, the throughput and p99 on one time axis. Its buttons run the commands that break, heal,
+    add, restart and remove nodes. The cluster keeps running afterwards, also the nodes that were added.
+    """
     from dkv_harness.live import server
 
     options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]

@@ -14,6 +14,7 @@ from dkv_harness.cluster.views.columns import NodeRow, node_row
 from dkv_harness.cluster.views.placement import Placement
 from dkv_harness.live.meters import Pace, Traffic
 from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
+from dkv_harness.live.throughput import Step
 from dkv_harness.runtime.terminal import duration
 from dkv_harness.survey.status import NO_LEADER, NO_VOTE, NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey, health
@@ -63,6 +64,35 @@ class Wire(msgspec.Struct, frozen=True):
     shaped: bool = False
 
 
+class Command(msgspec.Struct, frozen=True):
+    """A clicked command: a subcommand, the names of its nodes, and for ``transfer`` perhaps a group."""
+
+    verb: str
+    nodes: tuple[str, ...] = ()
+    group: int | None = None
+
+    @property
+    def text(self) -> str:
+        """The subcommand and its nodes, as in ``leave n2``."""
+        return " ".join((self.verb, *self.nodes))
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The reply to a command: whether it succeeded, and its output or error."""
+
+    done: bool
+    told: tuple[str, ...]
+
+
+class Click(msgspec.Struct, frozen=True):
+    """One run of a command. ``progress`` says what it waits for, and ``result`` is None until it has finished."""
+
+    command: Command
+    began_s: float
+    progress: str = ""
+    result: Result | None = None
+
+
 class Dashboard(msgspec.Struct, frozen=True):
     """Everything that is shown at the time ``at_s``.
 
@@ -88,16 +118,23 @@ class Dashboard(msgspec.Struct, frozen=True):
     placement: Placement | None = None
     adapted: bool = False
     """Whether the system is not dkv but has an adapter. Then nothing is known of its links, clients and data."""
+    steps: tuple[Step, ...] = ()
+    """The throughput and p99 over time, oldest first."""
+    obstacles: dict[str, str] = {}
+    """Why commands cannot work at the moment, by their ``Command.text``."""
+    clicks: tuple[Click, ...] = ()
+    """The page's commands: the one that finished last, and those that are running. Only ``ui`` has any."""
 
 
-def answer(poll: Poll, writes: Pace) -> str:
+def answer(poll: Poll, writes: Pace | None) -> str:
     """Return the headline, as in ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5 · commits 1.2 k/s p99 4.1 ms``.
 
-    A commit is one entry of the log, which may hold the writes of many clients.
+    A commit is one entry of the log, which may hold the writes of many clients. ``writes`` is None if the
+    commits are not known yet.
     """
     if not poll.survey.members:
         return NOTHING
-    if poll.survey.leader is None or poll.survey.is_adapted:
+    if writes is None or poll.survey.leader is None or poll.survey.is_adapted:
         return headline(poll.survey)
     p99 = "" if writes.p99_s is None else f" p99 {duration(writes.p99_s)}"
     return headline(poll.survey, f"commits {rate(writes.per_s)}{p99}")

@@ -21,23 +21,28 @@ Buckets = Mapping[float, float]
 
 OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
 """The routes that the harness itself calls, which do not count as clients' traffic."""
+ROUND_S = 2.0
+"""The interval between two readings. All nodes are read when a multiple of it has passed."""
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _REQUESTS = "dkv_http_requests_total{"
 _DURATIONS = "dkv_http_request_duration_seconds_bucket{"
 _COMMITS = "dkv_raft_commit_duration_seconds_bucket{"
+_FORWARDED = "dkv_http_bundled_writes_total "
 
 
 @dataclass(frozen=True, slots=True)
 class Meters:
     """One reading of a node's counters.
 
-    ``requests`` is keyed by (route, method, status code), and ``durations`` by route.
+    ``requests`` is keyed by (route, method, status code), and ``durations`` by route. ``forwarded_writes`` came
+    from other nodes, and are among the requests of both.
     """
 
     at_s: float
     requests: Mapping[tuple[str, str, str], float] = field(default_factory=dict)
     durations: Mapping[str, Buckets] = field(default_factory=dict)
     commits: Buckets = field(default_factory=dict)
+    forwarded_writes: float = 0.0
 
 
 class Pace(msgspec.Struct, frozen=True):
@@ -76,12 +81,15 @@ def read(text: str, at_s: float) -> Meters:
     requests: dict[tuple[str, str, str], float] = {}
     durations: dict[str, dict[float, float]] = {}
     commits: dict[float, float] = {}
+    forwarded_writes = 0.0
     for line in text.splitlines():
-        if not line.startswith((_REQUESTS, _DURATIONS, _COMMITS)):
+        if not line.startswith((_REQUESTS, _DURATIONS, _COMMITS, _FORWARDED)):
             continue
         labels = dict(_LABEL.findall(line))
         count = float(line.rpartition(" ")[2])
-        if line.startswith(_COMMITS):
+        if line.startswith(_FORWARDED):
+            forwarded_writes = count
+        elif line.startswith(_COMMITS):
             bound_s = float(labels["le"])
             commits[bound_s] = commits.get(bound_s, 0.0) + count  # The node's Raft groups are added up.
         elif labels["route"] in OPERATORS:
@@ -90,7 +98,12 @@ def read(text: str, at_s: float) -> Meters:
             requests[labels["route"], labels["method"], labels["code"]] = count
         else:
             durations.setdefault(labels["route"], {})[float(labels["le"])] = count
-    return Meters(at_s, requests, durations, commits)
+    return Meters(at_s, requests, durations, commits, forwarded_writes)
+
+
+def round_of(at_s: float) -> int:
+    """Return the number of the round of readings into which a time falls."""
+    return int(at_s // ROUND_S)
 
 
 def traffic(before: Mapping[str, Meters], after: Mapping[str, Meters]) -> Traffic:

@@ -85,7 +85,8 @@ class Monitor:
         self._keep_pollers(nodes)
         processes = Survey(tuple(map(process_of, nodes)))
         pollers = [self._pollers[name] for name in processes.running]
-        if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, self._now_s())) is not None]:
+        now_s = self._now_s()  # One time for all nodes, so that they read their counters in the same poll.
+        if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, now_s)) is not None]:
             await asyncio.wait(answers, timeout=self._timeout_s)
             self._timeout_s = WAIT_S
         return self._composed(facts, processes)

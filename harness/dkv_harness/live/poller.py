@@ -32,11 +32,11 @@ from dkv_harness.survey.status import Digest, NodeStatus
 from dkv_harness.survey.survey import Answers
 
 ANSWER_S = 1.0
-DUE_S = {"/status": 0.0, "/faults": 0.4, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
+DUE_S = {"/status": 0.0, "/faults": 0.4, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9}
 """For each path, the age at which its answer is fetched again.
 
-``/metrics`` costs a node 4 ms, and the others well below 1 ms. Every calm poll asks for ``/faults``, because a leader
-counts as leading until its cuts are known.
+These cost a node well below 1 ms. ``/metrics`` costs 4 ms, and is fetched once in each round (``meters.ROUND_S``).
+Every calm poll asks for ``/faults``, because a leader counts as leading until its cuts are known.
 """
 STATUS_AGE_MAX_S = 1.5
 """How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""
@@ -114,6 +114,8 @@ class Poller:
 
     def _ask(self, now_s: float) -> None:
         due = [path for path, age_s in DUE_S.items() if now_s - self._asked_s.get(path, 0.0) >= age_s]
+        if meters.round_of(now_s) != meters.round_of(self._asked_s.get("/metrics", 0.0)):
+            due.append("/metrics")
         self._asked_s.update(dict.fromkeys(due, now_s))
         if self.ask_status is None:
             self._get(self._node["rest"], [path for path in due if path != "/faults"], self._credentials, now_s)

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import json
 import re
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing, suppress
 from importlib import resources
 
@@ -15,11 +14,10 @@ import msgspec
 from aiohttp import web
 
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.processes.process import module_command
-from dkv_harness.cluster.verbs.commands import BY_NAME
 from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.dashboard import Dashboard
+from dkv_harness.live.clicks import Clicks, check
+from dkv_harness.live.dashboard import Command, Dashboard, Result
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.report import theme
 from dkv_harness.report.page import embedded
@@ -58,7 +56,17 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
 # ---- the page
 
 
-SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "timeline.js", "news.js", "page.js")
+SCRIPTS = (
+    "document.js",
+    "nodes.js",
+    "controls.js",
+    "links.js",
+    "groups.js",
+    "timeline.js",
+    "traffic.js",
+    "news.js",
+    "page.js",
+)
 """The page's scripts, in the order in which they are joined. The last one starts the page."""
 ASSETS = ("page.html", "page.css", *SCRIPTS)
 LOGO = "logo.svg"
@@ -105,54 +113,7 @@ def policy(nonce: str) -> str:
     )
 
 
-# ---- the commands that can be clicked
-
-
-class Command(msgspec.Struct, frozen=True):
-    """A clicked command: a subcommand, the names of its nodes, and for ``transfer`` perhaps a group."""
-
-    verb: str
-    nodes: tuple[str, ...] = ()
-    group: int | None = None
-
-
-class Result(msgspec.Struct, frozen=True):
-    """The reply to a command: whether it succeeded, and its output or error."""
-
-    done: bool
-    told: tuple[str, ...]
-
-
-def check(command: Command, names: Collection[str]) -> None:
-    """Raise UsageError unless the command is defined as one to click and its nodes exist, so that no other can run."""
-    clicks = BY_NAME[command.verb].clicks if command.verb in BY_NAME else ()
-    if len(command.nodes) not in clicks or (command.group is not None and command.verb != "transfer"):
-        raise UsageError(f"the page has no such command: {command.verb} {' '.join(command.nodes)}")
-    if strange := [name for name in command.nodes if name not in names]:
-        raise UsageError(f"no node is called {strange[0]}: there are {', '.join(names)}")
-
-
-async def do(run_dir: RunDir, command: Command) -> Result:
-    """Run a command in a process of its own, and wait for it.
-
-    That way a click does exactly what the command line does, and a command that waits for a node holds up nothing else.
-    """
-    words = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", command.verb, *command.nodes]
-    if command.group is not None:
-        words += ["--group", str(command.group)]
-    process = await asyncio.create_subprocess_exec(
-        *words, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE
-    )
-    try:
-        lines = (await process.communicate())[0].splitlines()
-    finally:
-        if process.returncode is None:
-            process.terminate()
-    try:
-        answer = json.loads(lines[-1])
-        return Result(answer["ok"], tuple(answer["done"] if answer["ok"] else [answer["error"]]))
-    except (IndexError, KeyError, ValueError):
-        return Result(False, (f"the command ended with exit code {process.returncode} and said nothing",))
+# ---- the server
 
 
 HOST = "127.0.0.1"
@@ -160,6 +121,8 @@ RETRY_MS = 1000
 """How long a browser that has lost the stream waits before it reconnects."""
 SHUTDOWN_S = 0.5
 """How long a shutdown waits for the last replies. The event streams have been ended by then."""
+FINISH_S = 15.0
+"""How long a shutdown waits for a restart or a change of members, before it interrupts that command."""
 
 
 class Broadcast:
@@ -174,7 +137,7 @@ class Broadcast:
         """Publish the next dashboard. None ends all streams."""
         async with self._changed:
             self.dashboard = dashboard or self.dashboard
-            self.closed = dashboard is None
+            self.closed = self.closed or dashboard is None
             self._changed.notify_all()
 
     async def after(self, dashboard: Dashboard) -> Dashboard | None:
@@ -188,7 +151,8 @@ class Server:
     """The HTTP server of the page, for any number of browsers. ``options`` are passed to the page in ``First``."""
 
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
-        self._run_dir = run_dir
+        self._clicks = Clicks(run_dir, lambda: self.show(self._polled))
+        self._polled = broadcast.dashboard
         self._broadcast = broadcast
         self._options = options
         self._token = secrets.token_urlsafe()
@@ -211,6 +175,23 @@ class Server:
         bound, port, *_ = self._runner.addresses[0]
         name = "[::1]" if ":" in bound else bound if LOCAL.fullmatch(bound) else HOST
         return f"http://{name}:{port}/"
+
+    async def show(self, dashboard: Dashboard) -> None:
+        """Send a dashboard to all browsers, with the present state of their commands."""
+        self._polled = dashboard
+        obstacles = dashboard.obstacles | self._clicks.conflicts(card.name for card in dashboard.cards)
+        await self._broadcast.show(msgspec.structs.replace(dashboard, obstacles=obstacles, clicks=self._clicks.shown))
+
+    async def finish_commands(self, view: View) -> None:
+        """Wait up to FINISH_S for the commands that would leave a node half done."""
+        running = self._clicks.stepwise
+        if not running:
+            return
+        for command in running.values():
+            view.say(f"waiting up to {FINISH_S:g} s for `{command.text}`; Ctrl-C again interrupts it")
+        _, unfinished = await asyncio.wait(running, timeout=FINISH_S)
+        for task in unfinished:
+            view.say(f"interrupting `{running[task].text}`; `dkv-harness status` shows how far it got")
 
     async def stop(self) -> None:
         """Stop the server. The streams are ended first, or the server would wait for them."""
@@ -248,7 +229,7 @@ class Server:
             check(command, [card.name for card in self._broadcast.dashboard.cards])
         except (msgspec.MsgspecError, UsageError) as error:
             return _answer(Result(False, (str(error),)), 400)
-        result = await do(self._run_dir, command)
+        result = await self._clicks.run(command)
         return _answer(result, 200 if result.done else 409)
 
 
@@ -269,7 +250,10 @@ async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: lis
             else:
                 view.say(f"{url}  (Ctrl-C ends it; the cluster keeps running)")
             async for dashboard in shown:
-                await broadcast.show(dashboard)
+                await server.show(dashboard)
+        except asyncio.CancelledError:
+            await server.finish_commands(view)
+            raise
         finally:
             await server.stop()
 

@@ -11,8 +11,10 @@ from collections.abc import Mapping
 
 from dkv_harness.cluster.views.placement import placement
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
-from dkv_harness.live.meters import Meters, Traffic, traffic
+from dkv_harness.live.meters import Meters, Pace, Traffic, traffic
+from dkv_harness.live.obstacles import obstacles
 from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, events_between, gaps, updated_leaderships
+from dkv_harness.live.throughput import Throughput
 from dkv_harness.survey.status import Digest
 
 LASTING_S = 1.5
@@ -92,10 +94,13 @@ class Timeline:
         self._last: Poll | None = None
         self._since_s = 0.0
         self._leader_terms: tuple[Leadership, ...] = ()
+        self._leaders_since_s = 0.0
+        """When the leader of any group last changed."""
         self._events: tuple[FeedEntry, ...] = ()
         self._meters: Mapping[str, Meters] = {}
         self._earlier_meters: dict[str, Meters] = {}
         self._traffic = Traffic()
+        self._throughput = Throughput()
         self._disagreeing_since_s: dict[str, float] = {}
         self._digests: dict[int, Digests] = {}
 
@@ -104,17 +109,20 @@ class Timeline:
         self._since_s = self._since_s or poll.at_s
         if self._last is not None and poll.supervisor != self._last.supervisor:
             self._digests = {}  # The cluster was started anew, perhaps with other data.
+        if self._last is None or poll.survey.group_leaders != self._last.survey.group_leaders:
+            self._leaders_since_s = poll.at_s
         self._leader_terms = updated_leaderships(self._leader_terms, poll)
         self._events = (*self._events, *events_between(self._last, poll))[-EVENTS_KEPT:]
         self._disagreeing_since_s = lasting(self._disagreeing_since_s, disagreements(poll), poll.at_s)
         self._remember(poll)
         self._measure(poll)
+        self._throughput.see(poll)
         self._last = poll
         return Dashboard(
             at_s=poll.at_s,
             since_s=self._since_s,
             health=state(poll),
-            headline=answer(poll, self._traffic.writes),
+            headline=answer(poll, self._writes(poll)),
             cards=cards(poll),
             wires=wires(poll),
             broken=tuple(poll.broken.sentences()),
@@ -127,7 +135,17 @@ class Timeline:
             disagreements=(*self._damage(), *self._lasting(poll.at_s)),
             placement=placement(poll.survey),
             adapted=poll.survey.is_adapted,
+            steps=self._throughput.steps,
+            obstacles=obstacles(poll.survey),
         )
+
+    def _writes(self, poll: Poll) -> Pace | None:
+        """Return the commits. If there are none, but a leader was not measured since it was elected, return None."""
+        is_measured = all(
+            leader in self._earlier_meters and self._meters[leader].at_s > self._leaders_since_s
+            for leader in filter(None, poll.survey.group_leaders.values())
+        )
+        return self._traffic.writes if is_measured or self._traffic.writes.per_s else None
 
     def _remember(self, poll: Poll) -> None:
         heard: dict[int, dict[str, Digest]] = {}

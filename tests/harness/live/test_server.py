@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import json
 import re
 import subprocess
 from collections.abc import Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 from dkv_harness.errors import UsageError
-from dkv_harness.live import server
-from dkv_harness.live.server import ASSETS, LOGO, Command, First, policy, refusal, render
+from dkv_harness.live.clicks import check
+from dkv_harness.live.dashboard import Command
+from dkv_harness.live.server import ASSETS, LOGO, First, policy, refusal, render
 from dkv_harness.live.timeline import Timeline
 
+from tests.browser import Page, program
+from tests.browser import browser as chromium
 from tests.harness.command import VERB_S, Harness
 from tests.harness.live.polls import poll
 
@@ -65,14 +70,18 @@ def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bo
         (Command("kill", ("n9",)), False),
         (Command("kill", ("--help",)), False),
         (Command("clean"), False),
+        (Command("add"), True),
+        (Command("add", ("n1",)), False),
+        (Command("remove", ("n2",)), True),
+        (Command("remove", ("leader",)), False),
     ],
 )
 def test_what_can_be_done_from_the_page(command: Command, allowed: bool) -> None:
     if allowed:
-        server.check(command, ["n1", "n2"])
+        check(command, ["n1", "n2"])
     else:
         with pytest.raises(UsageError):
-            server.check(command, ["n1", "n2"])
+            check(command, ["n1", "n2"])
 
 
 def test_the_page_asks_nothing_of_any_network_and_takes_no_word_for_markup() -> None:
@@ -154,3 +163,62 @@ def act(browser: Browser, token: str, looking: list[Generator[dict[str, Any]]]) 
         409,
         {"done": False, "told": ["n1 is already running"]},
     )
+
+
+@pytest.mark.slow
+def test_a_running_command_shows_progress_and_is_finished_at_the_end(harness: Harness) -> None:
+    harness.up("3")
+    old_pid = harness.node("n2")["pid"]
+    restart = {"verb": "restart", "nodes": ["n2"]}
+    with ThreadPoolExecutor(1) as pool, served(harness) as browser, closing(browser.dashboards()) as dashboards:
+        token = json.loads(browser.page().partition('id="first">')[2].partition("</script>")[0])["token"]
+        next(dashboards)  # The stream is open before the command begins.
+        reply = pool.submit(browser.act, restart, token)
+        running = next(each for each in dashboards if any(it["progress"] or it["result"] for it in each["clicks"]))
+    assert running["clicks"][0]["progress"]
+    assert running["obstacles"]["leave n2"] == "`restart n2` is still running"
+    assert reply.result()[0] == 200
+    assert harness.node("n2")["pid"] not in (None, old_pid)
+
+
+BUTTON = "[...document.querySelectorAll('#buttons button')].find(button => button.textContent === '{}')"
+OFFERED = "[...document.querySelectorAll('#buttons :enabled')].map(button => button.textContent).join()"
+CARD = "[...document.querySelectorAll('.card')].find(card => card.textContent.startsWith('{}'))"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_buttons_change_the_members(harness: Harness) -> None:
+    harness.up("3")
+    old_pid = harness.node("n2")["pid"]
+
+    async def click_all(url: str) -> None:
+        async with chromium(program() or "") as page:
+            await page.open(1024, 768)
+            await page.visit(url, CARD.format("n3"))
+            await double_click(page, "n1", "add a node", "added n4")
+            await double_click(page, "n2", "restart n2", "started n2")
+            await double_click(page, "n3", "leave n3", "n3 left")
+            await double_click(page, "n1", "add a node", "added n5")
+            await double_click(page, "n4", "remove n4", "removed n4")
+            await double_click(page, "n5", "kill -9 n5", "sent SIGKILL to n5")
+            await page.until(f"{OFFERED} === 'start n5,remove n5,add a node,heal all'")
+            await double_click(page, "n5", "start n5", "started n5")
+            await page.until("document.querySelector('#throughput .step')")
+            assert await page.evaluate("document.querySelector('#ticks').getBoundingClientRect().bottom < innerHeight")
+            assert page.complaints == []
+
+    with served(harness) as server:
+        asyncio.run(click_all(f"http://{server.host}/"))
+    states = {node["name"]: node["state"] for node in harness.status()["nodes"]}
+    assert states == dict.fromkeys(("n1", "n2", "n5"), "running")
+    assert harness.node("n2")["pid"] != old_pid
+
+
+async def double_click(page: Page, node: str, label: str, result: str) -> None:
+    button = BUTTON.format(label)
+    await page.until(CARD.format(node))
+    await page.evaluate(f"{CARD.format(node)}.click()")
+    await page.until(f"!{button}.disabled")
+    await page.evaluate(f"{button}.click(); {button}.click()")
+    await page.until(f"document.querySelector('#told').textContent.includes('{result}')")

@@ -165,3 +165,12 @@ def test_the_leaders_traffic_stays_while_only_other_nodes_are_read_again():
     timeline = Timeline()
     shown = [timeline.see(replace(poll(10 + step), meters=meters)) for step, meters in enumerate(readings)]
     assert [dashboard.traffic.writes.per_s for dashboard in shown] == [0, 50, 50, 50, 50, 0]
+
+
+def test_the_headline_omits_commits_until_the_leader_is_measured() -> None:
+    def read(at_s: float, leader: str, term: int, read_s: float) -> Poll:
+        return replace(poll(at_s, leader, term), meters={"n1": Meters(read_s), "n2": Meters(read_s)})
+
+    timeline = Timeline()
+    polls = [read(10, "n1", 7, 10), read(12, "n1", 7, 12), read(13, "n2", 8, 12), read(14, "n2", 8, 14)]
+    assert ["commits 0/s" in timeline.see(one).headline for one in polls] == [False, True, False, True]

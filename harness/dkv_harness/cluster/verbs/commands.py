@@ -72,7 +72,6 @@ PROCESSES = (
         "Stop nodes, all at once, and start them again.",
         run=Cluster.restart,
         waits=True,
-        clicks=(),
         absent={Interface.FIXTURE: "it is `cluster.cluster.restart`", Interface.CHAOS: "it is `restart-all`"},
     ),
     _process(
@@ -170,6 +169,7 @@ CHANGES = (
         arguments=((),),
         synonym="join",
         run=_with_groups(_add),
+        clicks=(0,),
     ),
     _members(
         "remove",
@@ -178,6 +178,7 @@ CHANGES = (
         arguments=((NAME_OR_ROLE,),),
         run=_with_groups(membership.remove),
         deposes=True,
+        clicks=(1,),
     ),
     _members(
         "leave",
@@ -185,6 +186,7 @@ CHANGES = (
         "Have one node leave the cluster and exit.",
         run=_with_groups(membership.leave),
         deposes=True,
+        clicks=(1,),
     ),
     _members(
         "transfer",

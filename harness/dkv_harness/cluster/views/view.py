@@ -44,6 +44,8 @@ WIDE = 120
 """The width of running text if there is no terminal."""
 ENDLESS = 1000
 """The width for a table in a file or a pipe, which is so large that no cell is cut."""
+PROGRESS_VARIABLE = "DKV_HARNESS_PROGRESS"
+"""``ui`` sets this environment variable for its commands, so that they print their progress with ``-o json``."""
 PROMOTE = "promote"
 DECISIONS = 3
 """How many of the leader's automatic changes of members are shown. `-o json` has all that the leader remembers."""
@@ -124,6 +126,9 @@ class View:
     @contextmanager
     def progress(self) -> Iterator[Say]:
         """Show a spinner within the block, and yield a function that sets its text. Silent without a terminal."""
+        if self.as_json and os.environ.get(PROGRESS_VARIABLE):
+            yield lambda text: self.line({"progress": text})
+            return
         if self.as_json or not sys.stderr.isatty():
             yield lambda _: None
             return

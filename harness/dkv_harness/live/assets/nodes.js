@@ -1,15 +1,5 @@
-/* Cards of the nodes, the controls of the selected one, and their logs on one axis. */
+/* Cards of the nodes, and their logs on one axis. */
 
-const CONTROLS = [
-  { verb: 'kill', name: 'kill -9', able: (card) => card.pid },
-  { verb: 'stop', name: 'stop', able: (card) => card.pid },
-  { verb: 'start', name: 'start', able: (card) => !card.pid },
-  { verb: 'pause', name: 'pause', able: (card) => card.state === 'running' },
-  { verb: 'resume', name: 'resume', able: (card) => card.state === 'paused' },
-  { verb: 'isolate', name: 'isolate', able: (card, dashboard) => card.pid && dashboard.can_cut },
-  { verb: 'transfer', name: 'transfer to', able: (card, dashboard) => !dashboard.adapted && (dashboard.placement?.groups[0].seats[card.name] ?? card.role) === 'follower' },
-  { verb: 'heal', name: 'heal all', able: (_, dashboard) => dashboard.can_cut, ofAll: true },
-];
 /** With more nodes, the cards and the table of links no longer fit a screen's width. */
 const FEW_NODES_MAX = 9;
 let selected = null;
@@ -20,9 +10,6 @@ function showCards(dashboard) {
   document.querySelector('main').style.setProperty('--name-length', Math.max(2, ...dashboard.cards.map((card) => card.name.length)));
   if (!dashboard.cards.some((card) => card.name === selected)) selected = dashboard.cards[0]?.name ?? null;
   keep(byId('cards'), dashboard.cards, (card) => card.name, createCard, updateCard);
-  byId('controls').hidden = !dashboard.cards.length;
-  const card = dashboard.cards.find((one) => one.name === selected);
-  if (card) keep(byId('buttons'), CONTROLS, (control) => control.verb, createButton, (button, control) => updateButton(button, control, card, dashboard));
 }
 
 function createCard(card) {
@@ -46,16 +33,6 @@ function updateCard(element, card) {
   write(usage, known ? `${card.cpu_percent.toFixed(0)} % cpu, ${(card.memory_bytes / 2 ** 20).toFixed(0)} MiB` : '–');
   write(rest, card.rest);
   element.title = [gossip, lag, usage, rest].map((part) => part.textContent).join('\n');
-}
-
-function createButton(control) {
-  return make('button', { type: 'button', onclick: () => act(control.verb, control.ofAll ? [] : [selected]) });
-}
-
-function updateButton(button, control, card, dashboard) {
-  write(button, control.ofAll ? control.name : `${control.name} ${card.name}`);
-  button.title = commandLine(control.verb, control.ofAll ? [] : [card.name]);
-  button.disabled = !control.able(card, dashboard);
 }
 
 function showLogs(dashboard) {

@@ -1,4 +1,4 @@
-/* Draws each dashboard that comes, and sends what is clicked. */
+/* Draws each dashboard that comes. */
 
 const first = JSON.parse(byId('first').textContent);
 let latest = first.scene;
@@ -7,28 +7,7 @@ function show(dashboard) {
   latest = dashboard;
   document.body.classList.toggle('empty', !dashboard.cards.length);
   document.body.classList.toggle('adapted', dashboard.adapted);
-  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showTimeline, showClients, showFeed]) part(dashboard);
-}
-
-/** What a person would type for it. */
-function commandLine(verb, nodes, group) {
-  return ['dkv-harness', ...first.options, verb, ...nodes, ...(group ? ['--group', group] : [])].join(' ');
-}
-
-async function act(verb, nodes, group) {
-  const told = byId('told');
-  told.className = 'dim';
-  write(told, `${commandLine(verb, nodes, group)} …`);
-  try {
-    const headers = { 'Content-Type': 'application/json', 'X-DKV-Token': first.token };
-    const reply = await fetch('deeds', { method: 'POST', headers, body: JSON.stringify({ verb, nodes, group }) });
-    const answer = await reply.json();
-    told.className = reply.ok ? '' : 'refused';
-    write(told, `${commandLine(verb, nodes, group)}: ${answer.told.join(' · ')}`);
-  } catch {
-    told.className = 'refused';
-    write(told, 'No answer from dkv-harness: whether it was done, the picture above will tell.');
-  }
+  for (const part of [showAnswer, showCards, showControls, showGroups, showLogs, showLinks, showTimeline, showClients, showFeed]) part(dashboard);
 }
 
 /** The browser connects again by itself. Another server there has another token: its page is wanted. */

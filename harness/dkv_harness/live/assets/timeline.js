@@ -9,25 +9,31 @@ function showTimeline(dashboard) {
   const spanS = Math.max(SPAN_S_MIN, Math.min(SPAN_S_MAX, dashboard.at_s - dashboard.since_s));
   const share = (atS) => 1 - (dashboard.at_s - atS) / spanS;
   const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
-  const named = new Set([...dashboard.reigns.map((leadership) => leadership.leader), ...shown.map((one) => one.node)]);
-  const rows = dashboard.cards.filter((card) => dashboard.cards.length <= FEW_NODES_MAX || named.has(card.name)).map((card) => make('div', {
+  const leaders = new Set(dashboard.reigns.map((leadership) => leadership.leader));
+  const named = new Set([...leaders, ...shown.map((one) => one.node)]);
+  const members = dashboard.cards.map((card) => card.name).filter((name) => dashboard.cards.length <= FEW_NODES_MAX || named.has(name));
+  // A leader that has left keeps its row, or its time would look like one without a leader.
+  const names = [...new Set([...members, ...leaders])].sort((one, other) => one.localeCompare(other, 'en', { numeric: true }));
+  const rows = names.map((name) => make('div', {
     className: 'row',
-    children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: trackOf(card, dashboard, shown, share) })],
+    children: [make('bdi', { textContent: name }), make('span', { className: 'track', children: trackOf(name, dashboard, shown, share) })],
   }));
-  const over = make('div', { className: 'over', children: [...linkMarkers(shown, share), ...gapMarkers(dashboard, share)] });
   const ticks = [`${spanS.toFixed(0)} s ago`, `${(spanS / 2).toFixed(0)} s`, 'now'].map((text) => make('span', { textContent: text }));
-  byId('timeline').replaceChildren(...rows, make('div', { className: 'ticks', children: ticks }), over);
+  byId('leaders').replaceChildren(...rows);
+  byId('ticks').replaceChildren(...ticks);
+  byId('over').replaceChildren(...linkMarkers(shown, share), ...gapMarkers(dashboard, share));
+  showTraffic(dashboard, share);
 }
 
-function trackOf(card, dashboard, shown, share) {
-  const bars = dashboard.reigns.filter((leadership) => leadership.leader === card.name && share(leadership.until_s) > 0).map((leadership) => {
-    const bar = make('i', { title: `${card.name} leads term ${leadership.term}` });
+function trackOf(name, dashboard, shown, share) {
+  const bars = dashboard.reigns.filter((leadership) => leadership.leader === name && share(leadership.until_s) > 0).map((leadership) => {
+    const bar = make('i', { title: `${name} leads term ${leadership.term}` });
     bar.style.left = percent(share(leadership.since_s));
     bar.style.right = percent(1 - share(leadership.until_s));
     bar.style.backgroundColor = termColour(leadership.term);
     return bar;
   });
-  const flags = shown.filter((one) => one.node === card.name && one.kind in FLAGS).map((one) => {
+  const flags = shown.filter((one) => one.node === name && one.kind in FLAGS).map((one) => {
     const flag = make('i', { className: 'flag', textContent: FLAGS[one.kind], title: `${clock(one.at_s)} ${one.text}` });
     flag.style.left = percent(share(one.at_s));
     return flag;

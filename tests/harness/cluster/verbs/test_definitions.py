@@ -105,7 +105,9 @@ def test_which_commands_report_a_successor_and_which_can_be_clicked() -> None:
     deposing = {"kill", "pause", "isolate", "partition", "cut", "stop", "restart", "roll", "leave", "remove"}
     assert {each.verb for each in commands if each.deposes} == deposing
     on_one_node = dict.fromkeys(("kill", "stop", "start", "pause", "resume", "isolate", "transfer"), (1,))
-    assert {each.verb: each.clicks for each in commands if each.clicks} == on_one_node | {"cut": (2,), "heal": (0, 2)}
+    on_one_node |= dict.fromkeys(("restart", "leave", "remove"), (1,))
+    others = {"cut": (2,), "heal": (0, 2), "add": (0,)}
+    assert {each.verb: each.clicks for each in commands if each.clicks} == on_one_node | others
 
 
 @pytest.mark.parametrize(

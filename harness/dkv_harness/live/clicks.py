@@ -1,0 +1,129 @@
+"""Runs the commands that are clicked on the page, and keeps their progress for all browsers.
+
+Each runs in a process of its own. That way a click does exactly what the command line does, and a command that waits
+for a node holds up nothing else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.cluster.verbs.commands import BY_NAME
+from dkv_harness.cluster.views.view import PROGRESS_VARIABLE
+from dkv_harness.errors import UsageError
+from dkv_harness.live.dashboard import Click, Command, Result
+
+MEMBER_CHANGES = frozenset({"add", "join", "leave", "remove"})
+STEPWISE = MEMBER_CHANGES | {"restart"}
+"""The commands that take several steps, and leave a node half done if they are interrupted."""
+LINE_BYTES_MAX = 2**24
+"""The longest line of a command's output. The last one describes the whole cluster."""
+
+
+def check(command: Command, names: Collection[str]) -> None:
+    """Raise UsageError unless the command is defined as one to click and its nodes exist, so that no other can run."""
+    clicks = BY_NAME[command.verb].clicks if command.verb in BY_NAME else ()
+    if len(command.nodes) not in clicks or (command.group is not None and command.verb != "transfer"):
+        raise UsageError(f"the page has no such command: {command.verb} {' '.join(command.nodes)}")
+    if strange := [name for name in command.nodes if name not in names]:
+        raise UsageError(f"no node is called {strange[0]}: there are {', '.join(names)}")
+
+
+def conflict(command: Command, running: Iterable[Command]) -> str:
+    """Return why the command must wait for one that is running, or "". So a double click adds only one node."""
+    for other in running:
+        verbs = {command.verb, other.verb}
+        if verbs <= MEMBER_CHANGES or (verbs <= STEPWISE and command.nodes == other.nodes):
+            return f"`{other.text}` is still running"
+    return ""
+
+
+class Clicks:
+    """The commands of all browsers. ``on_change`` is awaited whenever ``shown`` has changed."""
+
+    def __init__(self, run_dir: RunDir, on_change: Callable[[], Awaitable[None]]) -> None:
+        self._run_dir = run_dir
+        self._on_change = on_change
+        self._running: dict[asyncio.Task[Any], Click] = {}
+        self._finished: tuple[Click, ...] = ()
+
+    @property
+    def shown(self) -> tuple[Click, ...]:
+        """The command that finished last, and then those that are running."""
+        return (*self._finished, *self._running.values())
+
+    def conflicts(self, names: Iterable[str]) -> dict[str, str]:
+        """Return the reason for each command on these nodes that must wait, by its text."""
+        commands = [
+            Command("add"),
+            *(Command(verb, (name,)) for name in names for verb in ("restart", "leave", "remove")),
+        ]
+        running = self.stepwise.values()
+        return {command.text: why for command in commands if (why := conflict(command, running))}
+
+    @property
+    def stepwise(self) -> dict[asyncio.Task[Any], Command]:
+        """The running commands that should not be interrupted, by their tasks."""
+        return {task: click.command for task, click in self._running.items() if click.command.verb in STEPWISE}
+
+    async def run(self, command: Command) -> Result:
+        """Run a command and wait for it. If the calling task is cancelled, the command is interrupted."""
+        if why := conflict(command, self.stepwise.values()):
+            return Result(False, (why,))
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs without a task"
+        began = Click(command, time.time())
+
+        async def show(progress: str) -> None:
+            click = msgspec.structs.replace(began, progress=progress)
+            if self._running.get(task) != click:
+                self._running[task] = click
+                await self._on_change()
+
+        try:
+            await show("")
+            result = await _carry_out(self._run_dir, command, show)
+            self._finished = (msgspec.structs.replace(began, result=result),)
+        finally:
+            del self._running[task]
+        await self._on_change()
+        return result
+
+
+async def _carry_out(run_dir: RunDir, command: Command, show: Callable[[str], Awaitable[None]]) -> Result:
+    words = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", command.verb, *command.nodes]
+    if command.group is not None:
+        words += ["--group", str(command.group)]
+    process = await asyncio.create_subprocess_exec(
+        *words,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        env={**os.environ, PROGRESS_VARIABLE: "1"},
+        limit=LINE_BYTES_MAX,
+        start_new_session=True,  # A Ctrl-C in the terminal must reach only the server.
+    )
+    assert process.stdout is not None, "the process has no pipe for stdout"
+    last = b""
+    try:
+        async for last in process.stdout:
+            with suppress(KeyError, TypeError, ValueError):
+                await show(json.loads(last)["progress"])
+        await process.wait()
+    finally:
+        if process.returncode is None:
+            process.terminate()
+    try:
+        answer = json.loads(last)
+        return Result(answer["ok"], tuple(answer["done"] if answer["ok"] else [answer["error"]]))
+    except (KeyError, ValueError):
+        return Result(False, (f"the command ended with exit code {process.returncode} and said nothing",))

@@ -1,0 +1,149 @@
+"""Computes the cluster's throughput and p99 over time, from the nodes' own counters. It does no I/O.
+
+Time is divided into *rounds*, and all nodes are read at the start of each. A ``Step`` is the difference of two rounds.
+So requests that move from one node to another, as after a change of leader, cause neither a dip nor a spike.
+
+What a process has counted since its last reading ends with it. If it was serving, the step is unknown, not zero.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from dkv_harness.live.meters import ROUND_S, Meters, grown, quantile, round_of
+from dkv_harness.live.polls import KEPT_S, Poll
+
+LONG_ROUTES = frozenset({"/v1/watch", "/v1/wait/{key}", "/v1/backup"})
+"""These are left out, because they are counted when they end, which an outage may cause."""
+RESULT_CODES = frozenset({"304", "404", "409", "412"})
+"""The status codes beside 2xx with which a request was served, as when a key is missing or a comparison fails."""
+BUSY_CODE = "429"
+
+Process = tuple[str, int | None]
+"""A node's name and process id. A restarted node is another process, whose counters begin at zero."""
+
+
+class Load(msgspec.Struct, frozen=True):
+    """The clients' requests at all nodes together. Redirects count as neither served nor failed.
+
+    ``p99_s`` is of all replies, including errors and redirects. It is None if there was no reply.
+    """
+
+    served_per_s: float
+    failed_per_s: float
+    commits_per_s: float
+    p99_s: float | None
+
+
+class Step(msgspec.Struct, frozen=True):
+    """The load between two rounds, or None if it is not known."""
+
+    since_s: float
+    until_s: float
+    load: Load | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Counts:
+    """What one process counted in one step."""
+
+    served: float
+    failed: float
+    commits: float
+    durations: Mapping[float, float]
+
+
+@dataclass(frozen=True, slots=True)
+class _Round:
+    """One round. ``readings`` has each running process, with None if it did not answer."""
+
+    at_s: float
+    readings: Mapping[Process, Meters | None]
+
+
+class Throughput:
+    """Keeps the ``steps`` of the last KEPT_S, oldest first. Call ``see`` with each poll, in order."""
+
+    def __init__(self) -> None:
+        self.steps: tuple[Step, ...] = ()
+        self._last: _Round | None = None
+        self._counting: set[Process] = set()
+        """The processes whose counters may be above zero: those that were read, or are older than the first round."""
+        self._serving: set[Process] = set()
+        """The processes that served requests in their last measured step, or have led since."""
+
+    def see(self, poll: Poll) -> None:
+        """Take in the next poll. A round is evaluated in its second half, so that slow nodes have answered."""
+        leaders = poll.survey.group_leaders.values()
+        self._serving |= {(member.name, member.pid) for member in poll.survey.members if member.name in leaders}
+        is_evaluated = self._last is not None and round_of(self._last.at_s) == round_of(poll.at_s)
+        if is_evaluated or poll.at_s % ROUND_S < ROUND_S / 2:
+            return
+        now = _round(poll)
+        existing = {(member.name, member.pid) for member in poll.survey.members}
+        if self._last is None:
+            self._counting = set(existing)
+        else:
+            kept = (step for step in self.steps if step.until_s > poll.at_s - KEPT_S)
+            self.steps = (*kept, self._step(self._last, now))
+        self._counting |= {process for process, reading in now.readings.items() if reading is not None}
+        self._counting &= existing
+        self._serving &= existing
+        self._last = now
+
+    def _step(self, before: _Round, after: _Round) -> Step:
+        measured: dict[Process, _Counts] = {}
+        for process, reading in after.readings.items():
+            earlier = before.readings.get(process) if process in self._counting else Meters(before.at_s)
+            if earlier is not None and reading is not None:
+                measured[process] = _counts(earlier, reading)
+        unmeasured = {*before.readings, *after.readings} - measured.keys()
+        is_known = not unmeasured or (bool(measured) and unmeasured.isdisjoint(self._serving))
+        self._serving -= measured.keys()
+        self._serving |= {process for process, counts in measured.items() if counts.served or counts.commits}
+        load = _load(list(measured.values()), after.at_s - before.at_s) if is_known else None
+        return Step(before.at_s, after.at_s, load)
+
+
+def _round(poll: Poll) -> _Round:
+    number = round_of(poll.at_s)
+    fresh = {name: meters for name, meters in poll.meters.items() if round_of(meters.at_s) == number}
+    running = [poll.survey.member(name) for name in poll.survey.running]
+    at_s = min((meters.at_s for meters in fresh.values()), default=poll.at_s)
+    return _Round(at_s, {(member.name, member.pid): fresh.get(member.name) for member in running})
+
+
+def _counts(before: Meters, after: Meters) -> _Counts:
+    by_code: Counter[str] = Counter()
+    for (route, _, code), count in grown(before.requests, after.requests).items():
+        if _is_measured(route):
+            by_code.update({code: count})
+    durations: Counter[float] = Counter()
+    for route in filter(_is_measured, after.durations):
+        durations.update(grown(before.durations.get(route, {}), after.durations[route]))
+    served = sum(count for code, count in by_code.items() if code.startswith("2") or code in RESULT_CODES)
+    failed = sum(count for code, count in by_code.items() if code.startswith("5") or code == BUSY_CODE)
+    forwarded = after.forwarded_writes - before.forwarded_writes  # The nodes that forwarded them count them too.
+    commits = max(grown(before.commits, after.commits).values(), default=0.0)
+    return _Counts(max(0.0, served - forwarded), failed, commits, durations)
+
+
+def _is_measured(route: str) -> bool:
+    """Whether clients read and write by this route. Nodes join and leave by others."""
+    return (route == "/" or route.startswith("/v1/")) and route not in LONG_ROUTES
+
+
+def _load(nodes: Sequence[_Counts], elapsed_s: float) -> Load:
+    durations: Counter[float] = Counter()
+    for node in nodes:
+        durations.update(node.durations)
+    return Load(
+        served_per_s=sum(node.served for node in nodes) / elapsed_s,
+        failed_per_s=sum(node.failed for node in nodes) / elapsed_s,
+        commits_per_s=sum(node.commits for node in nodes) / elapsed_s,
+        p99_s=quantile(durations, 0.99),
+    )
