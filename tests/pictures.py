@@ -127,7 +127,8 @@ async def live(command: str, folder: Path, port_offset: int) -> bytes:
                 await page.evaluate(f"{CARD.format(leader)}.click()")
                 await page.evaluate(f"{BUTTON.format('isolate')}.click()")
                 await page.until(CUT_OFF.replace("LEADER", leader), VERB_S)
-                return await page.picture("document.querySelector('#clients').getBoundingClientRect().bottom + 24")
+                await asyncio.sleep(STEP_S)  # The chart shows that the throughput has returned.
+                return await page.picture("document.querySelector('#links').getBoundingClientRect().bottom + 24")
     finally:
         down = harness(folder, "down")
         if down.returncode:  # its nodes would go on for ever, in a folder that is gone
