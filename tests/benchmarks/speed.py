@@ -11,13 +11,14 @@ import os
 import statistics
 import subprocess
 import sys
+import time
 from pathlib import Path
 from random import Random
 
 from dkv_harness.bench.changes import MATTERS
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.results import recording, wording
-from dkv_harness.results.statistics import figure_ratios, of_median
+from dkv_harness.results.statistics import ROUNDS_WANTED, figure_ratios, of_median
 from dkv_harness.results.wording import ETCD_GRPC, OURS
 
 from tests.paths import ROOT
@@ -39,6 +40,9 @@ ROWS = {
     "large-set-p99": "Write latency, 64 KiB values (p99, ms)",
 }
 TIMEOUT_S = 3600
+IDLE_LOAD_MAX = 0.5
+IDLE_WAIT_S = 180
+"""The load average of a run on two cores falls below IDLE_LOAD_MAX within this time."""
 PAGE = """# How fast is dkv compared with etcd?
 
 > With 64 clients on loopback, {ours} served {our_rate} writes per second, and {theirs} served {their_rate}.
@@ -52,6 +56,15 @@ The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopba
 """
 
 
+def wait_until_idle():
+    """Wait for a low load average, so that each run's summary can show that the machine was idle before it."""
+    print(f"waiting up to {IDLE_WAIT_S} s for a load average below {IDLE_LOAD_MAX}", file=sys.stderr)
+    for _ in range(IDLE_WAIT_S):
+        if os.getloadavg()[0] < IDLE_LOAD_MAX:
+            return
+        time.sleep(1)
+
+
 def bench(site, options):
     """Return the site's run. ``-P`` lets Python find the installed dkv, even within a checkout."""
     command = [sys.executable, "-P", "-m", "dkv_harness", "bench", "--matrix", "none", "--figures", "overview"]
@@ -60,6 +73,7 @@ def bench(site, options):
         command += ["--build", os.path.relpath(ROOT)]
     folder = options.out / site
     if not folder.exists():
+        wait_until_idle()
         done = subprocess.run([*command, "--out", folder], timeout=TIMEOUT_S, check=False)
         if done.returncode:
             sys.exit(done.returncode)
@@ -121,7 +135,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--out", type=Path, required=True, help="the folder of the runs and their table")
     parser.add_argument("--plain", action="store_true", help="to learn what a compiled installation gains")
-    parser.add_argument("--rounds", default="4")
+    parser.add_argument("--rounds", default=str(ROUNDS_WANTED))
     parser.add_argument("--seconds", default="5", help="of each round")
     options = parser.parse_args()
     text = page({site: bench(site, options) for site in SITES})
