@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 import re
+import shlex
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -45,12 +47,15 @@ from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 from dkv_harness.faults.plan.plan import Pair, Plan, to_json
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.report import files as reports
+from dkv_harness.runtime.masking import masked_command
 
 REFUSED_SETTING = "--setting names something that the nodes refuse"
 REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
 """Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
 REFUSAL_LINES = 500
 """How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
+DRAWING_FLAGS = ("--faults", "--every", "--lasting", "--setting", "--episodes")
+"""The options that decide how a plan is drawn, and that the plan does not record as they were given."""
 
 
 @dataclass(frozen=True)
@@ -189,7 +194,7 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
 
     A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for a run with other
     options, unless the plan ``may_differ``. Another version may draw another plan from the same options, so after a
-    change of the fingerprint only the plans' outlines are compared.
+    change of the fingerprint only the plans' outlines and the DRAWING_FLAGS are compared.
     """
     if (former := load_manifest(path)) is None:
         return None
@@ -197,7 +202,8 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
     is_same_outline = recorded(former) == recorded(setting) and _outline(former_plan) == _outline(plan)
     is_same_plan = is_same_outline and to_json(former_plan) == to_json(plan)
     is_same_version = former.fingerprint == setting.fingerprint
-    has_same_options = is_same_plan if is_same_version else is_same_outline
+    is_drawn_alike = _drawing_options(former.command) == _drawing_options(masked_command(*sys.argv))
+    has_same_options = is_same_plan or (not is_same_version and is_same_outline and is_drawn_alike)
     if not (has_same_options or may_differ):
         raise UsageError(f"{path} holds a run with other options: give --out another directory")
     verdict = load_verdict(path)
@@ -216,6 +222,15 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
 def _outline(plan: Plan) -> tuple[object, ...]:
     """Return the fields of a plan that options give directly, in every version."""
     return plan.system, plan.nodes, plan.workload, plan.duration_s, plan.clients, plan.rate
+
+
+def _drawing_options(command: str) -> set[tuple[str, str]]:
+    """Return each of the DRAWING_FLAGS in a recorded command, with its value or ""."""
+    words = []
+    for word in shlex.split(command):
+        words += word.split("=", 1) if word.startswith("--") else [word]
+    pairs = pairwise([*words, ""])
+    return {(flag, "" if value.startswith("-") else value) for flag, value in pairs if flag in DRAWING_FLAGS}
 
 
 class Trials:

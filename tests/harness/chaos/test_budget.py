@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import sys
+import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -91,7 +92,7 @@ class Machine:
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
         verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
         recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
-        files = RunFiles(path, replace(MANIFEST, **recorded), *pair)
+        files = RunFiles(path, replace(MANIFEST, command=shlex.join(sys.argv), **recorded), *pair)
         node = Node("n1", "", "", commands=(("./store", str(files.cluster / "cluster.json")),))
         RunDir(files.cluster).save(Roster(("store",), (node,), next_number=2, offset=0))
         files.verdict(verdict)
@@ -445,6 +446,21 @@ def test_the_folder_of_an_older_version_is_refused_for_other_options(
 ) -> None:
     assert run_episodes_as_an_older_version(machine, monkeypatch, "--seeds 1 --time 6").exit_code == 0
     assert "holds a run with other options" in machine.chaos(f"--episodes --seeds 1 --time 6 {other}").output
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_refused"),
+    [
+        ("--faults kill,isolate-leader --seeds 1", "--seeds 1-2 --faults=kill,isolate-leader", False),
+        ("--seeds 1", "--seeds 1 --faults kill,isolate-leader", True),
+        ("--seeds 1 --faults kill,pause", "--seeds 1 --faults kill,isolate-leader", True),
+    ],
+)
+def test_the_folder_of_an_older_version_is_refused_for_other_faults(machine, monkeypatch, before, now, is_refused):
+    monkeypatch.setattr("sys.argv", ["dkv-harness", "chaos", "--episodes", *before.split()])
+    assert run_episodes_as_an_older_version(machine, monkeypatch, f"--time 6 {before}").exit_code == 0
+    monkeypatch.setattr("sys.argv", ["dkv-harness", "chaos", *now.split(), "--episodes"])
+    assert ("holds a run with other options" in machine.chaos(f"--episodes --time 6 {now}").output) is is_refused
 
 
 def test_a_budget_includes_the_time_before_its_namespace(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

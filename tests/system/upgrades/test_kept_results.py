@@ -53,6 +53,13 @@ def test_the_same_chaos_command_runs_again_in_its_folder(name):
     assert version_of(f"{name}/seed-1") == dkv.__version__
 
 
+def test_a_chaos_command_with_other_faults_leaves_the_folder_alone():
+    before = files_in("chaos/seed-1")
+    done = run(*command("chaos", USERS_FILE), "--faults", "kill")
+    assert done.returncode == 64, done.stdout
+    assert files_in("chaos/seed-1") == before
+
+
 @pytest.mark.parametrize("name", ["chaos", "episodes"])
 def test_a_chaos_run_is_replayed(name):
     done = run("dkv-harness", "chaos", "--replay", f"{name}/seed-1", "--out", "replay")
