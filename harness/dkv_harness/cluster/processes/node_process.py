@@ -66,6 +66,11 @@ def _signal_group(leader: int, number: int) -> None:
         os.killpg(leader, number)
 
 
+def _signal_child(pid: int, number: int) -> None:
+    with suppress(ProcessLookupError):  # macOS raises it for a zombie.
+        os.kill(pid, number)
+
+
 def _has_living_members(group: int) -> bool:
     """Whether a process group has a process that is not a zombie."""
     import psutil  # Imported late: it takes 60 ms, and only a user's node command needs it.
@@ -300,11 +305,10 @@ class Child:
     def _signal_alone(self, child_pid: int, number: int) -> None:
         """Signal the node. Until its process is known, signal the child's whole process group."""
         if self._is_node:
-            with suppress(ProcessLookupError):  # macOS raises it for a zombie.
-                os.kill(child_pid, number)
+            _signal_child(child_pid, number)
         elif self._wrapped is not None:
             if number == signal.SIGKILL:  # A wrapper gets no SIGTERM, or it would exit before its node.
-                _signal_group(child_pid, number)
+                _signal_child(child_pid, number)
             self._wrapped.signal(number)
         else:
             _signal_group(child_pid, number)

@@ -53,8 +53,9 @@ def log_in(folder: Path) -> bytes:
         (f"exec sh -c '{NODE}' {SLOW_LOG_PIPE}", signal.SIGTERM),
         (f"exec sh -c '{NODE}' {SLOW_LOG_PIPE}", signal.SIGKILL),
         (f"sh -c '{NODE}' {SLOW_LOG_PIPE}; exit $?", signal.SIGTERM),
+        (f"sh -c '{NODE}' {SLOW_LOG_PIPE}; exit $?", signal.SIGKILL),
     ],
-    ids=["stopped", "killed", "stopped below a wrapper"],
+    ids=["stopped", "killed", "stopped below a wrapper", "killed below a wrapper"],
 )
 async def test_the_log_pipe_finishes_after_its_node(tmp_path, script, number):
     async with started(tmp_path, script) as child:
