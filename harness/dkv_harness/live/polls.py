@@ -98,6 +98,8 @@ def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
 
 KEPT_S = 120.0
 """How far back the timeline reaches."""
+ABSENCE_S_MAX = 2.5
+"""A leadership has ended once there was no sign of it for so long. A shorter absence may be a delay of the polls."""
 
 
 class Leadership(msgspec.Struct, frozen=True):
@@ -134,7 +136,9 @@ def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tup
     last = leader_terms[-1] if leader_terms else None
     latest: tuple[Leadership, ...]
     leader = poll.survey.leader
-    if leader is None:
+    if last is not None and last.missed and poll.at_s - last.until_s > ABSENCE_S_MAX:
+        latest = (last,) if leader is None else (last, Leadership(leader.name, poll.survey.term, poll.at_s, poll.at_s))
+    elif leader is None:
         if last is None:
             return ()
         latest = (msgspec.structs.replace(last, until_s=_last_sign_s(last, poll), missed=True),)

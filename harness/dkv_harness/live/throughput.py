@@ -71,6 +71,8 @@ class Throughput:
     def __init__(self) -> None:
         self.steps: tuple[Step, ...] = ()
         self._last: _Round | None = None
+        self._readings: dict[Process, Meters] = {}
+        """Those of the present round. They stay valid if their process ends or is paused before the evaluation."""
         self._counting: set[Process] = set()
         """The processes whose counters may be above zero: those that were read, or are older than the first round."""
         self._serving: set[Process] = set()
@@ -80,11 +82,12 @@ class Throughput:
         """Take in the next poll. A round is evaluated in its second half, so that slow nodes have answered."""
         leaders = poll.survey.group_leaders.values()
         self._serving |= {(member.name, member.pid) for member in poll.survey.members if member.name in leaders}
+        self._readings = _readings_of_round(self._readings, poll)
         is_evaluated = self._last is not None and round_of(self._last.at_s) == round_of(poll.at_s)
         if is_evaluated or poll.at_s % ROUND_S < ROUND_S / 2:
             return
-        now = _round(poll)
-        existing = {(member.name, member.pid) for member in poll.survey.members}
+        now = _round(poll, self._readings)
+        existing = {*now.readings, *((member.name, member.pid) for member in poll.survey.members)}
         if self._last is None:
             self._counting = set(existing)
         else:
@@ -109,12 +112,20 @@ class Throughput:
         return Step(before.at_s, after.at_s, load)
 
 
-def _round(poll: Poll) -> _Round:
+def _running(poll: Poll) -> list[Process]:
+    return [(name, poll.survey.member(name).pid) for name in poll.survey.running]
+
+
+def _readings_of_round(earlier: Mapping[Process, Meters], poll: Poll) -> dict[Process, Meters]:
+    """Return the readings of a poll's round: its own, and those of earlier polls."""
+    own = {(name, pid): poll.meters[name] for name, pid in _running(poll) if name in poll.meters}
     number = round_of(poll.at_s)
-    fresh = {name: meters for name, meters in poll.meters.items() if round_of(meters.at_s) == number}
-    running = [poll.survey.member(name) for name in poll.survey.running]
-    at_s = min((meters.at_s for meters in fresh.values()), default=poll.at_s)
-    return _Round(at_s, {(member.name, member.pid): fresh.get(member.name) for member in running})
+    return {process: meters for process, meters in {**earlier, **own}.items() if round_of(meters.at_s) == number}
+
+
+def _round(poll: Poll, readings: Mapping[Process, Meters]) -> _Round:
+    at_s = min((meters.at_s for meters in readings.values()), default=poll.at_s)
+    return _Round(at_s, {**dict.fromkeys(_running(poll)), **readings})
 
 
 def _counts(before: Meters, after: Meters) -> _Counts:

@@ -79,6 +79,14 @@ def test_served_requests(case: str) -> None:
     assert [step.load and step.load.served_per_s for step in steps_of(rounds)] == served_per_s
 
 
+@pytest.mark.parametrize("state", [KILLED, PAUSED])
+def test_a_reading_counts_although_its_node_fails_before_the_round_is_evaluated(state: State) -> None:
+    throughput = Throughput()
+    for at_s, value in ((101, 0), (102, 100), (103, state), (105, state), (107, state)):
+        throughput.see(polled(at_s, {"n1": value, "n2": 0}, {}))
+    assert [step.load and step.load.served_per_s for step in throughput.steps] == [100, None, 0]
+
+
 def test_old_steps_are_dropped() -> None:
     steps = steps_of([{"n1": number} for number in range(500)])
     assert steps[-1].until_s - steps[0].since_s == KEPT_S
