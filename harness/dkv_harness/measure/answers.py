@@ -6,10 +6,13 @@ although its undisturbed latency is fine, and pass although a short event missed
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from statistics import median
 
 from dkv.notation import counted
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.measure.figures import QUIET, UNDISTURBED, Curve, Row
 from dkv_harness.results import wording
 from dkv_harness.results.record import MARK
@@ -17,22 +20,27 @@ from dkv_harness.results.record import MARK
 
 def lines(curve: Curve) -> list[str]:
     """Return a line for each row. There are none unless the rounds had events or a requirement."""
-    if not curve.events and not any(_terms(row) for row in curve.rows):
+    if not curve.events and not requirement(curve):
         return []
     return [f"{row.variant.title}: {'; '.join(_clauses(curve, row))}" for row in curve.rows]
 
 
 def requirement(curve: Curve) -> str:
-    """Return what the rounds required, or "". The lines name a term only if there are several."""
+    """Return what the rounds required, or ""."""
     return ", ".join(dict.fromkeys(term for row in curve.rows for term in _terms(row)))
-
-
-def _subject(row: Row, terms: Iterable[str]) -> str:
-    return f"{', '.join(terms)} " if len(_terms(row)) > 1 else ""
 
 
 def _terms(row: Row) -> list[str]:
     return [*dict.fromkeys(term for run in row.rounds for term in run.terms)]
+
+
+def _missed_in_rounds(row: Row) -> Counter[str]:
+    return Counter(term for run in row.rounds for term, held in run.terms.items() if not held)
+
+
+def _subject(row: Row, terms: Iterable[str]) -> str:
+    """Name these terms, unless the requirement has only one."""
+    return f"{', '.join(terms)} " if len(_terms(row)) > 1 else ""
 
 
 def _clauses(curve: Curve, row: Row) -> Iterator[str]:
@@ -43,12 +51,19 @@ def _clauses(curve: Curve, row: Row) -> Iterator[str]:
     elif _terms(row):
         yield _undisturbed(row)
         yield from _in_events(curve, row)
+        yield from _outside_windows(curve, row)
     else:
         yield _undisturbed(row)
         worst = curve.worst_event(row)
         yield f"highest p99 {_p99(row, worst)}, in {_event(curve, worst)}"
+    yield from _verdict(curve, row)
+
+
+def _verdict(curve: Curve, row: Row) -> Iterator[str]:
     if row.failures:
-        yield "FAILED"
+        yield "FAILED for another reason" if _terms(row) and not _missed_in_rounds(row) else "FAILED"
+    elif row.rounds and not curve.is_complete:
+        yield f"interrupted after {counted(len(row.rounds), 'round')}"
     elif any(row.missed_in(number) for number in (QUIET, *curve.events)):
         yield "passed over whole rounds"
     elif _terms(row):
@@ -56,7 +71,7 @@ def _clauses(curve: Curve, row: Row) -> Iterator[str]:
 
 
 def _without_events(row: Row) -> Iterator[str]:
-    missed = Counter(term for run in row.rounds for term, held in run.terms.items() if not held)
+    missed = _missed_in_rounds(row)
     for term, count in missed.items():
         yield f"{_subject(row, [term])}missed in {count} of {counted(len(row.rounds), 'round')}"
     if _terms(row) and not missed:
@@ -64,44 +79,74 @@ def _without_events(row: Row) -> Iterator[str]:
 
 
 def _undisturbed(row: Row) -> str:
-    if missed := row.missed_in(QUIET):
-        return f"{_subject(row, missed)}missed {UNDISTURBED} ({_details(row, QUIET)})"
-    if any(window.terms for window in row.windows(QUIET)):
-        return f"held {UNDISTURBED} ({_details(row, QUIET)})"
+    if row.missed_in(QUIET):
+        return f"missed {UNDISTURBED} ({_misses(row, QUIET)})"
+    if terms := _measured(row, QUIET):
+        return f"held {UNDISTURBED} ({', '.join(_value(row, QUIET, term, held=True) for term in terms)})"
     return f"{UNDISTURBED} p99 {_p99(row, QUIET)}"
 
 
-def _in_events(curve: Curve, row: Row) -> Iterator[str]:
-    """Yield a clause for each event that missed or was not measured, and for each term that no event can judge."""
-    judged: set[str] = set()
+def _in_events(curve: Curve, row: Row) -> list[str]:
+    """Return a clause for each event that missed or was not measured, or else one for all."""
     clauses = []
     for number in curve.events:
-        judged.update(term for window in row.windows(number) for term in window.terms)
-        if missed := row.missed_in(number):
-            clauses.append(f"{_subject(row, missed)}missed in {_event(curve, number)} ({_details(row, number)})")
+        if row.missed_in(number):
+            clauses.append(f"missed in {_event(curve, number)} ({_misses(row, number)})")
         elif row.event_spread(number, "stall_ms") is None:
             clauses.append(f"{_event(curve, number)} was not measured")
-    if judged and not clauses:
-        yield "held in each event"
-    yield from clauses
-    if unjudged := [term for term in _terms(row) if term not in judged]:
-        yield f"{_subject(row, unjudged)}not judged by event"
+    if not clauses and any(_measured(row, number) for number in curve.events):
+        return ["held in each event"]
+    return clauses
+
+
+def _outside_windows(curve: Curve, row: Row) -> Iterator[str]:
+    """Yield the terms that no window shows: those that missed elsewhere, as in the warm-up, or cannot be measured."""
+    numbers = (QUIET, *curve.events)
+    located = {term for number in numbers for term in row.missed_in(number)}
+    measured = {term for number in numbers for term in _measured(row, number)}
+    elsewhere = [term for term in _missed_in_rounds(row) if term not in located]
+    if elsewhere:
+        yield f"{_subject(row, elsewhere)}missed over whole rounds"
+    if unmeasured := [term for term in _terms(row) if term not in measured and term not in elsewhere]:
+        yield f"{_subject(row, unmeasured)}not judged by event"
 
 
 def _event(curve: Curve, number: int) -> str:
     return f"event {number}, {curve.events[number]}"
 
 
-def _details(row: Row, number: int) -> str:
-    """Return a window's median p99, and in how many rounds it missed a term unless in all or none."""
-    windows = row.windows(number)
-    missed = sum(not all(window.terms.values()) for window in windows)
-    p99 = f"p99 {_p99(row, number)}"
-    return f"in {missed} of {len(windows)} rounds; median {p99}" if 0 < missed < len(windows) else p99
+def _measured(row: Row, number: int) -> list[str]:
+    return [*dict.fromkeys(term for window in row.windows(number) for term in window.terms)]
+
+
+def _misses(row: Row, number: int) -> str:
+    """Return the value of each term that a window missed, and in how many rounds unless in all."""
+    rounds = len(row.windows(number))
+    return ", ".join(
+        _value(row, number, term, held=False) + (f" in {count} of {rounds} rounds" if count < rounds else "")
+        for term, count in row.missed_in(number).items()
+    )
+
+
+def _value(row: Row, number: int, text: str, *, held: bool) -> str:
+    """Return what a term measures, and its median over the rounds in which it ``held`` or missed: "p99 30.0 ms"."""
+    (term,) = parse_requirement(text)
+    results = [window.terms[text] for window in row.windows(number) if text in window.terms]
+    value = median(math.inf if each.value == "never" else each.value for each in results if each.held is held)
+    if math.isinf(value):
+        shown = "endless"
+    elif term.limit_ms:
+        shown = wording.duration(value * term.limit_ms / term.limit)
+    else:
+        shown = f"{round(value, 2):,g}{term.unit}"
+    name = f"{term.name}.{term.measure}" if term.name else term.measure
+    return f"{name} {shown}{_mark(row)}"
 
 
 def _p99(row: Row, number: int) -> str:
     values = row.event_spread(number, "p99_ms")
-    if values is None:
-        return "unknown"
-    return wording.duration(values.median) + (MARK if row.is_affected("stall_ms") else "")
+    return wording.duration(values.median) + _mark(row) if values else "unknown"
+
+
+def _mark(row: Row) -> str:
+    return MARK if row.is_affected("stall_ms") else ""

@@ -40,25 +40,26 @@ def pictures(curve: Curve) -> Iterator[Panels]:
         title = ", ".join(
             [f"What each event costs the clients, by {curve.factors[0]}", *(each.title for each in values)]
         )
-        remark = _endless(rows, part, lines) or "Medians and ranges of the rounds."
+        remark = _endless(rows, part) or "Medians and ranges of the rounds."
         finding = f"{tables.pace(curve)}. {remark}{chart_parts.legend_of_doubts(lines)}"
         if any(line.points for line in lines):
             yield Panels("events" if place == 1 else f"events-{place}", title, finding, panels[0].x_label, panels)
 
 
-def fit_the_overview(curve: Curve) -> bool:
-    """Whether ``for_overview`` has all that ``pictures`` has."""
-    return len(curve.factors) == 1 and len(curve.events) <= EVENT_LINES_MAX
+def are_all_in(overview: Panels, curve: Curve) -> bool:
+    """Whether the overview shows all that ``pictures`` does."""
+    has_each_panel = HEADINGS.keys() <= {panel.stem for panel in overview.panels}
+    return has_each_panel and len(curve.factors) == 1 and len(curve.events) <= EVENT_LINES_MAX
 
 
 def for_overview(curve: Curve) -> tuple[list[Curves], list[str]]:
     """Return the panels that sum up all events, the most important first, and remarks on what they leave out."""
     if len(curve.factors) > 1:
-        return _of_worst_events(curve), [listed(curve)]
+        return _of_worst_events(curve), [*filter(None, [listed(curve), _endless(curve.rows, [*curve.events])])]
     numbers = sorted(curve.events, key=lambda number: -max(row.event_median_ms(number, "p99_ms") for row in curve.rows))
     shown = sorted(numbers[:EVENT_LINES_MAX])
     panels = [_of_each_event(curve, curve.rows, shown, column) for column in ("p99_ms", "stall_ms", "command_ms")]
-    remarks = [_endless(curve.rows, sorted(numbers), [line for panel in panels for line in panel.lines])]
+    remarks = [_endless(curve.rows, sorted(numbers))]
     if len(shown) < len(numbers):
         remarks.append(f"These are the {len(shown)} of {len(numbers)} events with the highest p99.")
     return panels, [*filter(None, remarks)]
@@ -114,11 +115,14 @@ def _label(number: int, command: str) -> str:
     return f"{number}. {command[:COMMAND_CHARACTERS_MAX]}{'…' if is_long else ''}"
 
 
-def _endless(rows: Sequence[Row], numbers: Sequence[int], lines: Sequence[Line]) -> str:
-    """Return a remark on the times that did not end, since no mark shows them."""
-    if any(math.isinf(point.y.high) for line in lines for point in line.points):
-        return "No mark: endless."
-    lasting = [
-        number for number in numbers if any(math.isinf(row.event_median_ms(number, "recovery_ms")) for row in rows)
-    ]
-    return f"Recovery was endless after event {', '.join(map(str, lasting))}." if lasting else ""
+def _endless(rows: Sequence[Row], numbers: Sequence[int]) -> str:
+    """Return a remark on the stalls that did not end in some round, or else on such recoveries. No mark shows them."""
+    for column, name in (("stall_ms", "stall"), ("recovery_ms", "recovery")):
+        places = []
+        for row in rows:
+            spreads = {number: row.event_spread(number, column) for number in numbers}
+            if lasting := [str(number) for number, values in spreads.items() if values and math.isinf(values.high)]:
+                places.append(f"event {', '.join(lasting)} with {row.variant.title}")
+        if places:
+            return f"Not drawn: an endless {name} in {'; '.join(places)}."
+    return ""

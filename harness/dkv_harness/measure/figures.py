@@ -121,7 +121,7 @@ class Row:
 
     def missed_in(self, number: int) -> Counter[str]:
         """Return in how many of these ``windows`` each term was missed."""
-        return Counter(term for window in self.windows(number) for term, held in window.terms.items() if not held)
+        return Counter(term for window in self.windows(number) for term, own in window.terms.items() if not own.held)
 
     @property
     def stored_keys(self) -> int | None:

@@ -42,7 +42,7 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
         f'<div class="dkv">{grids}{pages.paragraphs(tables.remarks(curve))}</div>',
     ]
     of_events = [_picture(out, chart) for chart in event_charts.pictures(curve)]
-    if not event_charts.fit_the_overview(curve):
+    if not event_charts.are_all_in(overview, curve):
         parts += of_events
     parts += [_picture(out, chart) for chart in charts.charts(curve)]
     write_atomically(out / PAGE, pages.document(title, [*parts, _links(curve)], facts).encode())
@@ -52,7 +52,9 @@ def _answer(curve: Curve) -> str:
     lines = answers.lines(curve)
     if not lines:
         return ""
-    colour = pages.RED if any(row.failures for row in curve.rows) else pages.GREEN
+    colour = pages.GREEN if curve.is_complete else pages.AMBER
+    if any(row.failures for row in curve.rows):
+        colour = pages.RED
     return pages.banner(tables.question(curve), lines, colour)
 
 

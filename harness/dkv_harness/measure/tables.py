@@ -138,7 +138,7 @@ def remarks(curve: Curve) -> Iterator[str]:
     if any(row.rounds for row in curve.rows):
         yield f"{pace(curve)}: results are medians of the rounds, with any range in brackets; failed is a total."
     if curve.events:
-        yield "The first two tables cover whole rounds, with their events. Undisturbed is the time before event 1."
+        yield "The first two tables' latencies include the events. Undisturbed is between the warm-up and event 1."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
         yield "Ratios are to the first row."
     if required := requirement(curve):

@@ -81,6 +81,13 @@ class Limit(msgspec.Struct, frozen=True):
     steps: tuple[SearchStep, ...] = ()
 
 
+class TermResult(msgspec.Struct, frozen=True):
+    """Whether a term of the requirement held, and the measured value in the term's unit."""
+
+    held: bool
+    value: float | Literal["never"]
+
+
 class EventResult(msgspec.Struct, frozen=True):
     """What one listed event cost the clients, or how they fared before it. An endless time is "never"."""
 
@@ -91,8 +98,8 @@ class EventResult(msgspec.Struct, frozen=True):
     """How long the command took, such as until a new node had caught up."""
     p50_ms: float | None = None
     p99_ms: float | None = None
-    terms: dict[str, bool] = {}
-    """Whether each term of the requirement held within this window, if it could be measured. It is no verdict."""
+    terms: dict[str, TermResult] = {}
+    """Each term of the requirement that could be measured within this window. They are no verdict."""
 
     def time_ms(self, name: str) -> float | None:
         """Return one of the times as a number."""

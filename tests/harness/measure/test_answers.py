@@ -1,18 +1,23 @@
 """``measure`` with events and a requirement: what it says and draws of the undisturbed time, and of each event."""
 
+from dataclasses import replace
+
+import msgspec
 import pytest
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.measure import answers, charts, event_charts, results, tables
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.results import plots
-from dkv_harness.results.record import Caveat, EventResult, Requests, Result
+from dkv_harness.results.record import Caveat, EventResult, Requests, Result, TermResult
 
 TERM = "p99<50ms"
 
 
 def window(command, p99_ms, **fields):
-    return EventResult(command, 2 * p99_ms, p50_ms=2, p99_ms=p99_ms, terms={TERM: p99_ms < 50}, **fields)
+    return EventResult(
+        command, 2 * p99_ms, p50_ms=2, p99_ms=p99_ms, terms={TERM: TermResult(p99_ms < 50, p99_ms)}, **fields
+    )
 
 
 def round_of(quiet_ms, *events_ms, held=True, rate_per_s=1000, warnings=()):
@@ -50,16 +55,48 @@ def three_or_five():
         ),
         (
             [round_of(30, 60), round_of(30, 40), round_of(30, 20)],
-            "held undisturbed (p99 30.0 ms); missed in event 1, roll all (in 1 of 3 rounds; median p99 40.0 ms); "
+            "held undisturbed (p99 30.0 ms); missed in event 1, roll all (p99 60.0 ms in 1 of 3 rounds); "
             "passed over whole rounds",
         ),
         ([round_of(60, 40, held=False)], "missed undisturbed (p99 60.0 ms); held in each event; FAILED"),
+        (
+            [round_of(30, 40, held=False)],
+            "held undisturbed (p99 30.0 ms); held in each event; missed over whole rounds; FAILED",
+        ),
+        ([msgspec.structs.replace(round_of(30), held=False)], "held; FAILED for another reason"),
         ([round_of(30)], "held; passed"),
         ([round_of(30), round_of(30, held=False)], "missed in 1 of 2 rounds; FAILED"),
     ],
 )
 def test_answer_says_where_the_requirement_missed(rounds, answer):
     assert answers.lines(curve_of(rounds)) == [f"nodes 3: {answer}"]
+
+
+@pytest.mark.parametrize(
+    ("term", "value", "shown"),
+    [
+        ("recovery<1s", "never", "recovery endless"),
+        ("stall<1s", 1.5, "stall 1.50 s"),
+        ("get.p50<500us", 2000, "get.p50 2.00 ms"),
+        ("events.failures=0", 1200, "failures 1,200"),
+        ("slow<1%", 12.345, "slow 12.35%"),
+    ],
+)
+def test_answer_gives_the_value_of_the_term_that_missed(term, value, shown):
+    event = EventResult("add", 1, terms={term: TermResult(False, value)})
+    result = Result(duration_s=9, all=Requests(), events=(event,), terms={term: False}, held=False)
+    assert f"missed in event 1, add ({shown}); FAILED" in answers.lines(curve_of([result]))[0]
+
+
+def test_an_interrupted_curve_has_not_passed():
+    curve = replace(curve_of([round_of(30)]), is_complete=False)
+    assert answers.lines(curve) == ["nodes 3: held; interrupted after 1 round"]
+
+
+@pytest.mark.parametrize(("rate_per_s", "has_all"), [(1000, True), (900, False)])
+def test_the_page_needs_the_plot_of_events_if_the_throughput_takes_a_panel(rate_per_s, has_all):
+    curve = curve_of([round_of(30, 40, rate_per_s=rate_per_s)])
+    assert event_charts.are_all_in(charts.overview(curve, ""), curve) is has_all
 
 
 def test_answer_claims_nothing_of_what_was_not_measured():

@@ -39,4 +39,5 @@ def test_undisturbed_latency_is_recorded_apart_from_the_events():
 )
 def test_each_term_is_evaluated_in_each_window_that_can_measure_it(term, undisturbed, in_event):
     result = played(SCRIPT, term).result
-    assert [window.terms.get(term) for window in (result.undisturbed, *result.events)] == [undisturbed, in_event]
+    found = [window.terms.get(term) for window in (result.undisturbed, *result.events)]
+    assert [each and each.held for each in found] == [undisturbed, in_event]

@@ -35,7 +35,7 @@ LABEL_MIN = 5
 """A bar that has room for fewer characters gets no label."""
 CLUSTER = "cluster"
 """The lane of the conditions that belong to no single node, such as a cut link or the lack of a leader."""
-LEGEND = (("leads", GREEN), ("down or cut off", RED), ("impaired", PURPLE), ("joins or leaves", GREY))
+LEGEND = (("leads", GREEN), ("down, or a link fault", RED), ("impaired", PURPLE), ("joins or leaves", GREY))
 _SUBJECT = re.compile(r"(\S+?)(?:'s|:)? (.*)", re.DOTALL)
 """Splits a label such as "n1 stopping", "n1's disk is full" or "n1: lag" into its first word and the rest."""
 _STOPPING = "stopping"

@@ -15,7 +15,7 @@ from dkv_harness.load.counters.latency import rounded, spellings
 from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, RATE, Finding, Term
 from dkv_harness.results import percentiles
 from dkv_harness.results.event_costs import Cost
-from dkv_harness.results.record import EventResult
+from dkv_harness.results.record import EventResult, TermResult
 from dkv_harness.results.request_log import Alike, Route
 
 Histograms = Mapping[Route, Counter[int]]
@@ -31,6 +31,11 @@ def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Ali
 
 def _result(cost: Cost, findings: Iterable[Finding]) -> EventResult:
     window = cost.window
+    terms = {
+        finding.term.text: TermResult(finding.held, "never" if math.isinf(finding.value) else finding.value)
+        for finding in findings
+        if finding.value is not None
+    }
     return EventResult(
         cost.command,
         stall_ms="never" if cost.stall_ms == math.inf else cost.stall_ms,
@@ -38,7 +43,7 @@ def _result(cost: Cost, findings: Iterable[Finding]) -> EventResult:
         command_ms=1e3 * (window.done_s - window.at_s) if window.done_s > window.at_s and not window.error else None,
         p50_ms=cost.p50_ms,
         p99_ms=cost.p99_ms,
-        terms={finding.term.text: finding.held for finding in findings if finding.value is not None},
+        terms=terms,
     )
 
 
