@@ -6,7 +6,6 @@ import json
 import os
 import shlex
 import sys
-import sys
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
