@@ -84,7 +84,7 @@ def lines(curve: Curve, quantity: Quantity, style: wording.Style = wording.KIND_
     return [line(rows, axis, quantity, replace(own, label=value.title)) for (value, rows), own in styled]
 
 
-def requirements(curve: Curve, measure: str, events: Sequence[int | None] = (None,)) -> tuple[Requirement, ...]:
+def requirements(curve: Curve, measure: str, events: Sequence[int | None]) -> tuple[Requirement, ...]:
     """Return a line for each term on ``measure`` of all requests whose ``event`` is among ``events``."""
     terms = [term for term in curve.terms if term.measure == measure and not term.name and term.event in events]
     labels: dict[float, list[str]] = {}

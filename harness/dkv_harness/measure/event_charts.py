@@ -56,7 +56,7 @@ def for_overview(curve: Curve) -> tuple[list[Curves], list[str]]:
     """Return the panels that sum up all events, the most important first, and remarks on what they leave out."""
     if len(curve.factors) > 1:
         return _of_worst_events(curve), [*filter(None, [listed(curve), _endless(curve.rows, [*curve.events])])]
-    numbers = sorted(curve.events, key=lambda number: -max(row.event_median_ms(number, "p99_ms") for row in curve.rows))
+    numbers = sorted(curve.events, key=lambda number: -max(row.event_p99_ms(number) for row in curve.rows))
     shown = sorted(numbers[:EVENT_LINES_MAX])
     panels = [_of_each_event(curve, curve.rows, shown, column) for column in ("p99_ms", "stall_ms", "command_ms")]
     remarks = [_endless(curve.rows, sorted(numbers))]
@@ -73,7 +73,8 @@ def _of_each_event(curve: Curve, rows: Sequence[Row], numbers: Sequence[int], co
     axis = Axis(rows)
     lines = []
     for number, style in zip(numbers, wording.SERIES_STYLES, strict=False):
-        labelled = replace(style, label=_label(number, curve.events[number]))
+        command = wording.truncated(curve.events[number], COMMAND_CHARACTERS_MAX)
+        labelled = replace(style, label=f"{number}. {command}")
         lines.append(chart_parts.line(rows, axis, of_window(number, column), labelled))
     undisturbed = chart_parts.line(rows, axis, of_window(QUIET, column), QUIET_STYLE)
     if undisturbed.points:
@@ -108,11 +109,6 @@ def _panel(axis: Axis, stem: str, heading: str, lines: Sequence[Line], required:
     return Curves(
         stem, "", "", axis.label, f"{heading}, ms", ticks, tuple(lines), axis.is_logarithmic, is_logarithmic, required
     )
-
-
-def _label(number: int, command: str) -> str:
-    is_long = len(command) > COMMAND_CHARACTERS_MAX
-    return f"{number}. {command[:COMMAND_CHARACTERS_MAX]}{'…' if is_long else ''}"
 
 
 def _endless(rows: Sequence[Row], numbers: Sequence[int]) -> str:

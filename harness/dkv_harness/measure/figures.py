@@ -114,9 +114,9 @@ class Row:
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
 
-    def event_median_ms(self, number: int, column: str) -> float:
-        """Return the median of ``event_spread``, or 0."""
-        values = self.event_spread(number, column)
+    def event_p99_ms(self, number: int) -> float:
+        """Return the median of an event's p99 over the rounds, or 0."""
+        values = self.event_spread(number, "p99_ms")
         return values.median if values else 0
 
     def missed_in(self, number: int) -> Counter[str]:
@@ -199,7 +199,7 @@ class Curve:
 
     def worst_event(self, row: Row) -> int:
         """Return the number of the event with the highest p99 in a row. The curve must have events."""
-        return max(self.events, key=lambda number: row.event_median_ms(number, "p99_ms"))
+        return max(self.events, key=lambda number: row.event_p99_ms(number))
 
     @property
     def factors(self) -> list[str]:

@@ -6,9 +6,9 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from dkv.notation import UNIT_S
 from dkv_harness.measure.figures import Row
 
-UNIT_S = {"µs": 1e-6, "ms": 1e-3, "s": 1.0}
 _QUANTITY = re.compile(
     r"""
     (?<![\w.,:/-]) (?<!event\ )         # It is no part of a name, and no number of an event.

@@ -325,14 +325,10 @@ def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
     for number, row in numbered(rows):
         label, title, *figures, _, stalled = cells(number, row, zero_s)
         failed = f"{row.failures.total():,}" if row.requests else ""
-        shown.append((label, _shortened(title, TITLE_MAX), *figures, failed, clean(stalled)))
+        shown.append((label, wording.truncated(title, TITLE_MAX), *figures, failed, clean(stalled)))
     if not any(row.stalled for row in rows):
         shown = [each[:-1] for each in shown]
-    return [_shortened(line, COLUMNS_MAX) for line in table(shown)]
-
-
-def _shortened(text: str, length: int) -> str:
-    return text if len(text) <= length else f"{text[: length - 1]}…"
+    return [wording.truncated(line, COLUMNS_MAX) for line in table(shown)]
 
 
 def cut_off(rows: Sequence[Cost]) -> Iterator[str]:

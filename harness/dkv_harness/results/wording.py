@@ -50,6 +50,11 @@ def short_duration(ms: float) -> str:
     return f"{ms:g} ms" if ms else "0"
 
 
+def truncated(text: str, chars_max: int) -> str:
+    """Cut off the end of a text that is too long for its place, and mark the cut."""
+    return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
+
+
 def size(value_bytes: int) -> str:
     """Format a size in bytes: ``16 B``, ``1 KiB``, ``64 KiB``."""
     return f"{value_bytes // 1024} KiB" if value_bytes % 1024 == 0 and value_bytes else f"{value_bytes} B"

@@ -77,7 +77,3 @@ def bar(axis: Axis, span: Span, top: float, height: float, colour: str) -> str:
 
 def text(x: float, y: float, words: str, anchor: str = "end") -> str:
     return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(words)}</text>'
-
-
-def shortened(words: str, length_max: int) -> str:
-    return words if len(words) <= length_max else f"{words[: length_max - 1]}…"

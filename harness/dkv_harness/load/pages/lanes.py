@@ -20,9 +20,9 @@ from dkv_harness.load.pages.drawing import (
     SMALL,
     Axis,
     bar,
-    shortened,
     text,
 )  # fmt: skip
+from dkv_harness.results.wording import truncated
 from dkv_harness.runtime.node_names import by_number
 
 HEIGHT = 14
@@ -154,7 +154,7 @@ def labels_of(axis: Axis, bars: Sequence[Bar]) -> Iterator[tuple[float, str]]:
             continue
         free = _widest_part(extent, extents[number + 1 :])
         if _room(free) >= LABEL_MIN:
-            yield free[0] + 3, shortened(each.label, _room(free))
+            yield free[0] + 3, truncated(each.label, _room(free))
 
 
 def _room(extent: Extent) -> int:

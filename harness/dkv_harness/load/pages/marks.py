@@ -9,8 +9,9 @@ from html import escape
 
 from dkv.notation import counted
 from dkv_harness.load.counters.timeline import Condition, Span
-from dkv_harness.load.pages.drawing import AMBER, CHARACTER, ON_COLOUR, RIGHT, SMALL, WIDTH, Axis, bar, shortened, text
+from dkv_harness.load.pages.drawing import AMBER, CHARACTER, ON_COLOUR, RIGHT, SMALL, WIDTH, Axis, bar, text
 from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.wording import truncated
 
 HEIGHT = 22
 """The height of the row, in pixels."""
@@ -115,5 +116,5 @@ def latest(events: Sequence[Event], y: int) -> str:
     """Name the latest event, since the table of events may be off the screen."""
     if not events:
         return ""
-    title = shortened(events[-1].span.condition.label, LATEST_MAX)
+    title = truncated(events[-1].span.condition.label, LATEST_MAX)
     return f'<g fill="{AMBER}">{text(RIGHT, y, f"latest event: {title}")}</g>'
