@@ -26,6 +26,7 @@ COMMITS = {
     "0.13.0": "899dfe1ae8519713fc99972ac3803cd996090b4c",
     "0.14.0": "a8cdea72ca28e3a1265f7b8365e768572fa0cc4f",
     "0.15.0": "96b1e09c36cf4e1a94ace7dfbd34ed4685ab7713",
+    "0.16.0": "b26de4355a5b42e5181d5afc790798ecb9fe19fa",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}
