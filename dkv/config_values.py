@@ -18,6 +18,7 @@ from dkv.protocol.addresses import (
     host_in,
     is_loopback,
     is_wildcard,
+    machine_names,
 )
 from dkv.raft.options import Options
 from dkv.runtime.memory import share_of_memory
@@ -140,7 +141,9 @@ class Config:
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
-    """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. Empty allows all."""
+    """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. If it is empty,
+    ``default_host_names`` applies.
+    """
     trusted_proxies: tuple[str, ...] = ()
     """The networks of the load balancers whose ``X-Forwarded-For`` is logged."""
     tls_cert: Path | None = None
@@ -202,8 +205,32 @@ class Config:
 
     @property
     def host_names(self) -> tuple[str, ...]:
-        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host, or empty to allow all."""
-        return (*self.allowed_hosts, host_in(str(self.endpoints["rest"].advertise))) if self.allowed_hosts else ()
+        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host. Empty without the former."""
+        return (*self.allowed_hosts, self._advertised_host) if self.allowed_hosts else ()
+
+    def default_host_names(self, machine: str) -> tuple[str, ...]:
+        """Return the names allowed in ``Host`` without ``allowed_hosts``, or none to allow all.
+
+        They are limited if only the loopback address protects the keys, because a browser on the ``machine`` reaches
+        that address for any web page.
+        """
+        if self.requires_tokens or self.is_behind_proxy or not is_loopback(self.rest.host):
+            return ()
+        return (*machine_names(machine), self._advertised_host)
+
+    @property
+    def _advertised_host(self) -> str:
+        return host_in(str(self.endpoints["rest"].advertise))
+
+    @property
+    def requires_tokens(self) -> bool:
+        """Whether these settings refuse a request that has no access token."""
+        return self.token_file is not None and self.anonymous != "allow"
+
+    @property
+    def is_behind_proxy(self) -> bool:
+        """Whether the node is set up for a proxy, which passes on any ``Host``, and may have terminated TLS."""
+        return self.on_follower == "forward" or bool(self.trusted_proxies)
 
     def validate(self) -> None:
         """Check the constraints between settings. Raises ``StartupError``."""

@@ -45,17 +45,24 @@ _SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _OWN: Final = frozenset({"same-origin", "none"})
 """The values of ``Sec-Fetch-Site`` for the node's own page, and for the user's own action, such as a typed address."""
 
+_LOOPBACK_NAMES: Final = frozenset({"localhost.localdomain", "localhost4", "localhost6", "ip6-localhost"})
+"""The names that the usual ``/etc/hosts`` files give the loopback address, besides ``localhost``."""
+_RESERVED_DOMAINS: Final = (".localhost", ".internal")
+"""No one can register a name in these domains. A container reaches its host as ``host.docker.internal``."""
+
 
 class Cors:
     """One node's rules for origins and host names."""
 
-    def __init__(self, origins: Collection[str], hosts: Collection[str] = ()) -> None:
-        """Store the admitted ``origins``, and the ``hosts``, the names by which the node may be addressed.
+    def __init__(self, origins: Collection[str], hosts: Collection[str] = (), own_hosts: Collection[str] = ()) -> None:
+        """Store the admitted ``origins``, and the names by which the node may be addressed.
 
-        If ``hosts`` is empty, any name is accepted. The caller must have normalized ``origins`` with
-        ``addresses.parse_origin``, and ``hosts`` with ``addresses.host_in``.
+        ``hosts`` are the names that the operator has listed. Without any, ``own_hosts`` apply, and so do the local
+        names that no web page can have. If both are empty, any name is accepted. The caller must have normalized
+        ``origins`` with ``addresses.parse_origin``, and the names with ``addresses.host_in``.
         """
-        self._hosts = frozenset(hosts)
+        self._hosts = frozenset(hosts or own_hosts)
+        self._has_listed_hosts = bool(hosts)
         self._good_host = ""
         """The last ``Host`` header that passed the check. It is cached because nearly all requests have the same
         one.
@@ -73,10 +80,14 @@ class Cors:
     def check(self, exchange: Exchange) -> None:
         """Raise ``Forbidden`` for an unknown name in ``Host``, and for a change by a page that is not admitted."""
         headers = exchange.headers
-        if self._hosts and (host := headers.get(HOST, "")) != self._good_host:
+        if self._hosts and (host := headers.get(HOST, "")) != self._good_host and self._limits_host(exchange):
             self._check_host(host)
         if (ORIGIN in headers or FETCH_SITE in headers) and exchange.method not in _SAFE:
             self._check_origin(exchange)
+
+    def _limits_host(self, exchange: Exchange) -> bool:
+        """Over TLS a browser compares the name with the certificate, so only an operator's list applies there."""
+        return self._has_listed_hosts or exchange.scheme != "https"
 
     def _check_host(self, header: str) -> None:
         """Raise ``Forbidden`` if the ``Host`` header has an unknown name.
@@ -84,12 +95,18 @@ class Cors:
         An IP address is accepted, because DNS rebinding needs a name. So is an empty host, which no browser sends.
         """
         host = host_in(header)
-        if host and host not in self._hosts and is_name(host):
+        if host and not self._is_known(host) and is_name(host):
             raise Forbidden(
-                f"The Host header {host[:100]!r} is not allowed at this node. Nothing was done; use the node's IP "
-                "address, or add that name to its --allowed-hosts."
+                f"The Host header {host[:100]!r} is not allowed at this node, because a web page could use a foreign "
+                "name to reach its keys. Nothing was done; use the node's IP address, or add that name to its "
+                "--allowed-hosts."
             )
         self._good_host = header
+
+    def _is_known(self, host: str) -> bool:
+        if host in self._hosts:
+            return True
+        return not self._has_listed_hosts and (host in _LOOPBACK_NAMES or host.endswith(_RESERVED_DOMAINS))
 
     def _check_origin(self, exchange: Exchange) -> None:
         """Raise ``Forbidden`` for a page of another origin that is not admitted.

@@ -175,7 +175,7 @@ def program() -> None:
     "--allowed-hosts",
     metavar="NAME,...",
     multiple=True,
-    help="Reject requests with any other name in Host, to prevent DNS rebinding. [any name]",
+    help="Reject requests with any other name in Host, to prevent DNS rebinding. [local names on loopback, else any]",
 )
 @click.option(
     "--trusted-proxies",

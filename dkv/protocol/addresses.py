@@ -74,6 +74,13 @@ def host_in(authority: str) -> str:
     return host.lower().removesuffix(".")
 
 
+def machine_names(host_name: str) -> list[str]:
+    """Return the names by which a user reaches the machine ``host_name`` from itself. A DNS look-up could hang."""
+    short = host_name.lower().partition(".")[0]
+    names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
+    return [name for name in dict.fromkeys(names) if re.fullmatch(r"[a-z0-9][a-z0-9._-]*", name)]
+
+
 _HOST_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,252}", re.ASCII)
 
 

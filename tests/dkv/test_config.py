@@ -133,6 +133,24 @@ def test_allowed_hosts_include_the_name_that_the_other_nodes_use() -> None:
     assert config.host_names == ("localhost", "dkv.example", "n1.example")
 
 
+@pytest.mark.parametrize(
+    ("flags", "is_limited"),
+    [
+        ({}, True),
+        ({"rest": "[::1]:7400"}, True),
+        ({"token_file": "token", "anonymous": "allow"}, True),
+        ({"token_file": "token"}, False),
+        ({"on_follower": "forward"}, False),
+        ({"trusted_proxies": "127.0.0.1"}, False),
+        ({"rest": "192.0.2.1:7400"}, False),
+    ],
+)
+def test_host_names_are_limited_where_only_loopback_protects_the_keys(flags: dict[str, str], is_limited: bool) -> None:
+    config = load({**LEAST, "advertise_rest": "N1.example:7400", **flags}, {})
+    names = ("localhost", "box.example", "box", "box.local", "n1.example")
+    assert config.default_host_names("Box.example") == (names if is_limited else ())
+
+
 def test_there_is_no_fault_port_unless_it_is_asked_for() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None

@@ -18,6 +18,7 @@ import click
 from click.core import ParameterSource
 
 from dkv.notation import counted
+from dkv.protocol.addresses import machine_names
 from dkv_harness.cli.options import node_options
 from dkv_harness.cli.verb import verb
 from dkv_harness.cluster import foreground, startup
@@ -102,7 +103,7 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
     with run_dir.ignored_by_git_if_new():
         plan = startup.prepare(run_dir, spec)
     not_done = startup.passed_over(plan, spec.port_offset, options["fault_ports"])
-    names = security.own_names(socket.gethostname())
+    names = machine_names(socket.gethostname())
     supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:

@@ -47,7 +47,7 @@ async def test_a_page_of_a_named_origin_reads_replies_and_errors(start_edge: Any
 async def test_nobody_else_is_told_anything(start_edge: Any, origins: list[str]) -> None:
     async with start_edge(cors_origins=origins) as edge:
         for headers in ({}, {"Origin": OTHER}, {"Origin": "null"}, {"Origin": f"{APP}:444"}):
-            for target in ("/v1/kv/a", "/status"):
+            for target in ("/v1/kv", "/status"):
                 assert cors_headers(await edge.ask("GET", target, **headers)) == set()
 
 
@@ -184,3 +184,20 @@ async def test_a_real_browser_agrees(start_edge: Any) -> None:
             assert stranger.store.writes == []
     finally:
         await runner.cleanup()
+
+
+@pytest.mark.asyncio
+async def test_without_a_list_only_local_names_and_the_nodes_own_are_served(start_edge: Any) -> None:
+    good = ["box:7400", "127.0.0.1:9", "[::1]", "a.localhost", "host.docker.internal:7400", "localhost.localdomain"]
+    bad = ["page.example:7400", "box.page.example", "a.localhost.page.example", "notlocalhost", "a.internal.example"]
+    async with start_edge(own_hosts=["box"]) as edge:
+        for host in (*good, *bad, *good):
+            for target in ("/v1/kv", "/status"):
+                assert (await edge.ask("GET", target, Host=host)).status == (403 if host in bad else 200), host
+
+
+@pytest.mark.asyncio
+async def test_a_list_of_hosts_replaces_the_local_names(start_edge: Any) -> None:
+    async with start_edge(allowed_hosts=["dkv.example"], own_hosts=["box"]) as edge:
+        for host, status in [("dkv.example", 200), ("box", 403), ("a.localhost", 403)]:
+            assert (await edge.ask("GET", "/status", Host=host)).status == status, host

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import psutil
 import pytest
-from dkv_harness.cluster.access import security
 from dkv_harness.cluster.configuration import ports
 
 from dkv.errors import VerbExit
+from dkv.protocol.addresses import machine_names
 from tests.harness.command import VERB_S, Harness
 from tests.harness.foreground import foreground, until_gone, until_serving
 
@@ -244,7 +244,7 @@ def test_nodes_get_this_machines_names_and_none_of_the_users_settings(harness: H
     ],
 )
 def test_the_names_of_a_machine(host_name: str, names: str) -> None:
-    assert ",".join(security.own_names(host_name)) == names
+    assert ",".join(machine_names(host_name)) == names
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["deleted", "replaced"])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import secrets
 import shlex
 import socket
@@ -66,17 +65,6 @@ def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
     name = f"testbed-{secrets.token_hex(4)}"
     grants = ("--read", "", "--write", "")
     return replace(root, token=run_dkv("token", "create", name, *grants, *flags(run_dir, roster)).strip())
-
-
-def own_names(host_name: str) -> list[str]:
-    """Return the host names by which a user reaches this machine, without a DNS look-up, which could hang.
-
-    Nodes that accept only these names in the ``Host`` header are safe from DNS rebinding, that is, from a web page
-    whose own name resolves to 127.0.0.1.
-    """
-    short = host_name.lower().partition(".")[0]
-    names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
-    return [name for name in dict.fromkeys(names) if re.fullmatch(r"[a-z0-9][a-z0-9._-]*", name)]
 
 
 def flags(run_dir: RunDir, roster: Roster) -> list[str]:
