@@ -108,6 +108,8 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     if token_file := parsed.get("gossip_rpc_auth"):
         parsed["gossip_rpc_token"] = read_token("--gossip-rpc-auth", token_file)
     config = Config(**parsed)
+    if "plain_http" not in parsed and config.needs_https:
+        config = replace(config, plain_http="refuse")
     config.validate()
     return config
 

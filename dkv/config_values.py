@@ -150,7 +150,7 @@ class Config:
     tls_key: Path | None = None
     tls_ca: Path | None = None
     plain_http: str = "allow"
-    """Whether clients may speak HTTP without TLS to a node that has a certificate."""
+    """Whether clients may speak HTTP without TLS to a node that has a certificate. See also ``needs_https``."""
     plain_peers: str = "refuse"
     """Whether a node that has a certificate accepts Raft links with nodes that have none."""
     token_file: Path | None = None
@@ -231,6 +231,15 @@ class Config:
     def is_behind_proxy(self) -> bool:
         """Whether the node is set up for a proxy, which passes on any ``Host``, and may have terminated TLS."""
         return self.on_follower == "forward" or bool(self.trusted_proxies)
+
+    @property
+    def needs_https(self) -> bool:
+        """Whether ``plain_http`` is "refuse" unless it is given, so that a client that forgets TLS fails at once.
+
+        That does not hold while a running cluster is being secured, since its clients and peers still lack TLS.
+        """
+        is_migrating = self.plain_peers == "allow"
+        return self.tls_cert is not None and self.requires_tokens and not is_migrating and not self.is_behind_proxy
 
     def validate(self) -> None:
         """Check the constraints between settings. Raises ``StartupError``."""

@@ -128,7 +128,8 @@ class Guard:
         if self._has_tls and exchange.scheme != "https":
             if not self._policy.allows_plain_http:
                 raise TlsRequired(
-                    "This node serves HTTPS only. Nothing was done; write https://, or give dkv --tls-ca."
+                    "This node serves HTTPS only, so that tokens and values are not sent in the clear. Nothing was "
+                    "done; write https://, or give dkv --tls-ca. A node with --plain-http allow serves both."
                 )
             self._metrics.plain_requests += 1
         headers = exchange.headers

@@ -189,7 +189,7 @@ def program() -> None:
 @click.option(
     "--plain-http",
     metavar="allow|refuse",
-    help="Whether to accept plain HTTP on a node that has a certificate. [allow]",
+    help="Whether to accept plain HTTP on a node that has a certificate. [refuse if it requires tokens]",
 )
 @click.option(
     "--plain-peers", metavar="allow|refuse", help="Whether to accept peers without TLS, during a migration. [refuse]"

@@ -151,6 +151,25 @@ def test_host_names_are_limited_where_only_loopback_protects_the_keys(flags: dic
     assert config.default_host_names("Box.example") == (names if is_limited else ())
 
 
+@pytest.mark.parametrize(
+    ("flags", "plain_http"),
+    [
+        ({}, "refuse"),
+        ({"plain_http": "allow"}, "allow"),
+        ({"token_file": None}, "allow"),
+        ({"anonymous": "allow"}, "allow"),
+        ({"plain_peers": "allow"}, "allow"),
+        ({"on_follower": "forward"}, "allow"),
+        ({"trusted_proxies": "127.0.0.1"}, "allow"),
+        ({"on_follower": "forward", "plain_http": "refuse"}, "refuse"),
+        ({"tls_cert": None, "tls_key": None, "tls_ca": None}, "allow"),
+    ],
+)
+def test_tls_and_tokens_refuse_plain_http_except_in_a_migration_or_behind_a_proxy(flags, plain_http) -> None:
+    secured = {"tls_cert": "n1.pem", "tls_key": "n1-key.pem", "tls_ca": "ca.pem", "token_file": "token"}
+    assert load({**LEAST, **secured, **flags}, {}).plain_http == plain_http
+
+
 def test_there_is_no_fault_port_unless_it_is_asked_for() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None

@@ -2,7 +2,22 @@
 
 import pytest
 
+from dkv.client import Client, TlsRequired
+from tests.pki import Pki
+from tests.system.processes import PATIENCE_S
+
 pytestmark = pytest.mark.slow
+
+ROOT = "a-root-token-of-sufficient-length-0123456789"
+
+
+@pytest.fixture
+def flags(tmp_path):
+    """The flag and the file of each credential."""
+    contents = {"--token-file": ROOT, "--secret-file": "s" * 32, "--gossip-key": "A" * 43 + "="}
+    for flag, content in contents.items():
+        (tmp_path / flag.strip("-")).write_text(content)
+    return {flag: (flag, str(tmp_path / flag.strip("-"))) for flag in contents}
 
 
 def status_with_host(node, method, host):
@@ -22,3 +37,13 @@ def test_a_node_on_loopback_refuses_a_web_page_whose_name_resolves_to_it(start):
     assert status_with_host(node, "PUT", "page.example:7400") == 403
     assert status_with_host(node, "GET", "localhost:7400") == 200
     assert node.get("password") == "secret"
+
+
+def test_a_node_with_a_certificate_and_tokens_refuses_a_client_that_forgets_https(start, tmp_path, flags):
+    pki = Pki(tmp_path / "tls")
+    node = start("n1", *pki.flags("n1"), *flags["--token-file"])
+    with Client(node.ready["rest"], PATIENCE_S, token=ROOT) as plain, pytest.raises(TlsRequired, match="--plain-http"):
+        plain.set("password", "secret")
+    with Client(node.ready["rest"], PATIENCE_S, token=ROOT, ca=pki.ca) as secure:
+        assert secure.get("password") is None
+    assert node.settled("GET", "/readyz").status == 200
