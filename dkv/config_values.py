@@ -265,6 +265,25 @@ class Config:
         if missing and self.plain_http == "refuse":
             raise StartupError(f"--plain-http refuse requires a certificate: {', '.join(tls)}.")
 
+    def validate_founding(self) -> None:
+        """Raise ``StartupError`` if anyone could get around the tokens of a new cluster, through the peers' ports.
+
+        An existing cluster only gets a warning, because a rolling restart cannot add a secret.
+        """
+        if not self.requires_tokens:
+            return
+        problems = []
+        if is_wildcard(self.raft.host) and self.tls_cert is None and not self.secret:
+            problems.append(f"--raft {self.raft} needs --secret-file or TLS")
+        if is_wildcard(self.gossip.host) and not self.gossip_keyring:
+            problems.append(f"--gossip {self.gossip} needs --gossip-key")
+        if problems:
+            raise StartupError(
+                "No cluster was created, because anyone who reaches this host could join it without a token: "
+                f"{', and '.join(problems)}. Give all nodes the same secret and key; "
+                "`head -c 32 /dev/urandom | base64` makes either."
+            )
+
     def _validate_addresses(self) -> None:
         _check_apart(self._listening())
         for service, (listen, advertised) in self.endpoints.items():

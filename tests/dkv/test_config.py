@@ -170,6 +170,30 @@ def test_tls_and_tokens_refuse_plain_http_except_in_a_migration_or_behind_a_prox
     assert load({**LEAST, **secured, **flags}, {}).plain_http == plain_http
 
 
+OPEN_PORTS = {**LEAST, "token_file": "token", "advertise": "db1", "raft": "0.0.0.0:2", "gossip": "0.0.0.0:3"}
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ({}, "--raft 0.0.0.0:2 needs --secret-file or TLS, and --gossip 0.0.0.0:3 needs --gossip-key"),
+        ({"raft": "[::]:2", "gossip": "192.0.2.1:3"}, "token: --raft [::]:2 needs --secret-file or TLS. "),
+        ({"tls_cert": "c", "tls_key": "k", "tls_ca": "a"}, "token: --gossip 0.0.0.0:3 needs --gossip-key. "),
+    ],
+)
+def test_founding_with_tokens_is_refused_while_a_peer_port_is_open_on_all_interfaces(flags, message) -> None:
+    with pytest.raises(StartupError) as refused:
+        load({**OPEN_PORTS, **flags}, {}).validate_founding()
+    assert message in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "flags", [{"token_file": None}, {"anonymous": "allow"}, {"raft": "192.0.2.1:2", "gossip": "192.0.2.1:3"}]
+)
+def test_founding_is_allowed_without_required_tokens_or_on_specific_addresses(flags) -> None:
+    load({**OPEN_PORTS, **flags}, {}).validate_founding()
+
+
 def test_there_is_no_fault_port_unless_it_is_asked_for() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None

@@ -3,6 +3,7 @@
 import pytest
 
 from dkv.client import Client, TlsRequired
+from dkv.errors import NodeExit
 from tests.pki import Pki
 from tests.system.processes import PATIENCE_S
 
@@ -47,3 +48,15 @@ def test_a_node_with_a_certificate_and_tokens_refuses_a_client_that_forgets_http
     with Client(node.ready["rest"], PATIENCE_S, token=ROOT, ca=pki.ca) as secure:
         assert secure.get("password") is None
     assert node.settled("GET", "/readyz").status == 200
+
+
+def test_open_peer_ports_prevent_a_new_cluster_with_tokens_but_not_a_restart(start, flags):
+    as_the_image = ("--advertise", "127.0.0.1", "--raft", "0.0.0.0:0", "--gossip", "0.0.0.0:0", *flags["--token-file"])
+    refused = start("n1", *as_the_image, wait=False)
+    assert refused.wait() == NodeExit.REFUSED
+    assert "No cluster was created" in refused.output()
+    founder = start("n1", *as_the_image, *flags["--secret-file"], *flags["--gossip-key"])
+    founder.end()
+    restarted = start("n1", *as_the_image)
+    assert restarted.ready["cluster"] == founder.ready["cluster"]
+    assert "can act as a node, without a token" in restarted.output()
