@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from dkv.api.admission.limits import Limits
-from dkv.api.forwarding.peer_calls import Egress, PeerCalls
+from dkv.api.forwarding.peer_calls import Egress, PeerCalls, TokenWithheld
 from dkv.api.forwarding.relays import Relay, last_id
 from dkv.api.guard import Policy
 from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
@@ -22,12 +22,17 @@ from dkv.runtime import tls
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import MonotonicClock
 from tests.dkv.api.conftest import FakeStore
+from tests.dkv.api.root_tokens import ROOTS, policy
 from tests.dkv.api.watching import Watched
 from tests.pki import Foreign, Pki, bundle
 
 pytestmark = pytest.mark.asyncio
 STRICT = Policy(allows_plain_http=False)
 ONCE = Retry(max_attempts=1)
+
+
+async def unverified(rest, deadline):
+    return "it has passed no handshake"
 
 
 @pytest.fixture
@@ -103,13 +108,30 @@ async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, c
 @pytest.mark.slow
 async def test_a_node_falls_back_to_plain_http_only_if_told_so(start_edge, pki, plain_peers):
     clock = MonotonicClock()
-    calls = PeerCalls(clock, Egress(certificates=pki.of("n2", plain_peers=plain_peers)))
+    calls = PeerCalls(clock, Egress(certificates=pki.of("n2", plain_peers=plain_peers)), unverified)
     async with start_edge() as plain, start_edge(certificates=pki.spoiled("n1", "expired")) as expired:
         asked = (calls.call(edge.rest, "GET", "/livez", None, clock.now() + 30) for edge in (plain, expired))
         first, second = await asyncio.gather(*asked, return_exceptions=True)
         await calls.close()
     assert first == {"status": "ok"} if plain_peers else "speaks no TLS" in str(first)
     assert "has expired" in str(second)
+
+
+@pytest.mark.parametrize("tls_is", ["required", "optional", "off"])
+async def test_an_unverified_node_gets_the_root_token_only_if_tls_is_required(start_edge, pki, tls_is):
+    clock = MonotonicClock()
+    certificates = None if tls_is == "off" else pki.of("n2", plain_peers=tls_is == "optional")
+    egress = Egress(certificates=certificates, root_tokens=lambda: ROOTS)
+    calls = PeerCalls(clock, egress, unverified)
+    async with start_edge(certificates=pki.of("n1"), policy=policy()) as node:
+        assert await calls.call(node.rest, "GET", "/livez", None, clock.now() + 30) == {"status": "ok"}
+        status = calls.call(node.rest, "GET", "/status", None, clock.now() + 30)
+        if tls_is == "required":
+            assert await status
+        else:
+            with pytest.raises(TokenWithheld, match="because it has passed no handshake"):
+                await status
+        await calls.close()
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01", b"\x16" + bytes(100)])
@@ -169,7 +191,7 @@ async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_
     leaf, ca = mid.leaf("n1"), bundle(tmp_path / "mid.pem", mid)
     (tmp_path / "key.pem").write_bytes(leaf.key_pem)
     certificates = Certificates(bundle(tmp_path / "chain.pem", leaf, mid), tmp_path / "key.pem", ca, "n1")
-    calls = PeerCalls(clock, Egress(certificates=certificates))
+    calls = PeerCalls(clock, Egress(certificates=certificates), unverified)
     async with start_edge(certificates=certificates, policy=STRICT) as edge, AsyncClient(edge.rest, 60, ca=ca) as aio:
         await aio.set("a", "v")
         with Client(edge.rest, 60, ca=ca) as client:

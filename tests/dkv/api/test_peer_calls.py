@@ -32,9 +32,13 @@ async def peer(seen: list[str | None]) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
+async def accept(rest: str, deadline: float) -> str:
+    return ""
+
+
 async def call(egress: Egress, rest: str, patience_s: float = 30.0) -> Any:
     clock = MonotonicClock()
-    calls = PeerCalls(clock, egress)
+    calls = PeerCalls(clock, egress, accept)
     try:
         return await calls.call(rest, "GET", "/nodes", None, clock.now() + patience_s)
     finally:

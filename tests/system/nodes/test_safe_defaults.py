@@ -1,11 +1,15 @@
 """With default settings, a real node gives neither its keys nor its root token to an outsider."""
 
+import signal
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
 import pytest
 
 from dkv.client import Client, TlsRequired
 from dkv.errors import NodeExit
 from tests.pki import Pki
-from tests.system.processes import PATIENCE_S
+from tests.system.processes import PATIENCE_S, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +64,31 @@ def test_open_peer_ports_prevent_a_new_cluster_with_tokens_but_not_a_restart(sta
     restarted = start("n1", *as_the_image)
     assert restarted.ready["cluster"] == founder.ready["cluster"]
     assert "can act as a node, without a token" in restarted.output()
+
+
+def test_a_web_server_at_a_dead_members_address_gets_no_root_token(start, flags):
+    secured = [word for flag in flags.values() for word in flag]
+    n1 = start("n1", *secured)
+    n2 = start("n2", *secured, "--join", n1.ready["gossip"])
+    n2.end(signal.SIGKILL)
+    authorizations = []
+
+    class Page(BaseHTTPRequestHandler):
+        def do_GET(self):
+            authorizations.append(self.headers["Authorization"])
+            self.send_error(404)
+
+    host, port = n2.ready["rest"].split(":")
+    with HTTPServer((host, int(port)), Page) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            eventually(lambda: len(authorizations) >= 2, True)
+        finally:
+            server.shutdown()
+    assert set(authorizations) == {None}
+
+
+def test_a_joiner_with_another_secret_logs_why_it_withholds_the_root_token(start, flags):
+    n1 = start("n1", *flags["--token-file"], *flags["--secret-file"])
+    n2 = start("n2", *flags["--token-file"], "--join", n1.ready["gossip"], wait=False)
+    eventually(lambda: "was not sent the root token, because the handshake" in n2.output(), True)
