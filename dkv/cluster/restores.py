@@ -4,9 +4,9 @@ Each ``dkv restore`` makes a cluster of its own. So restoring on every node, or 
 give clients several stores behind one list of addresses. ``dkv.node.yielding`` finds these *rivals*.
 
 Invariants: a cluster with a second member never yields. Of lone nodes that see each other, exactly one ends up serving.
-A node does not resume just because the restored cluster to which it yields is out of reach, as during a restart. Nor
-does it resume while a node of that cluster or of the original answers, with or without a leader. It begins to yield
-only to a cluster that has a leader, so a restore after a lost majority serves.
+A node yields whenever a node of the original, or of a related cluster with several members, answers. That cluster need
+not have a leader, since its other nodes may be rebooting. So the node decides the same way after its own restart.
+A node does not resume just because the restored cluster to which it yields is out of reach.
 """
 
 from __future__ import annotations
@@ -34,10 +34,13 @@ class LoneRestore(msgspec.Struct, frozen=True):
 
 
 class Rival(NamedTuple):
-    """What a node of the original cluster, or of another one made from its data, says about itself."""
+    """What a node of the original cluster, or of another one made from its data, says about itself.
+
+    ``has_started``: until it has, a node does not report ``restore``, so it is unknown whether it is alone.
+    """
 
     cluster: str
-    has_leader: bool
+    has_started: bool
     restore: LoneRestore | None = None
 
 
@@ -54,7 +57,7 @@ class YieldRule:
 
         ``is_gone`` says that all addresses of the cluster to which this node yields have answered without that cluster.
         """
-        established = [rival.cluster for rival in rivals if rival.restore is None and rival.has_leader]
+        established = [rival.cluster for rival in rivals if self._is_established(rival)]
         lone = {rival.cluster: rival.restore for rival in rivals if rival.restore is not None}
         lone[self._cluster] = LoneRestore(writes, self.yields_to)
         gone = self.yields_to if is_gone else ""
@@ -68,6 +71,11 @@ class YieldRule:
         elif candidates := self._candidates(lone, gone):
             best = min(candidates, key=lambda cluster: (-lone[cluster].writes, cluster))  # Ids sort by age.
             self.yields_to = "" if best == self._cluster else best
+
+    def _is_established(self, rival: Rival) -> bool:
+        """Whether this node yields to ``rival`` whatever writes it has, because that cluster never yields to it."""
+        has_other_members = rival.has_started and rival.restore is None
+        return has_other_members or is_origin_of(rival.cluster, self._cluster)
 
     def _candidates(self, lone: dict[str, LoneRestore], gone: str) -> list[str]:
         """Return the clusters among which the serving one is chosen, or none if it is out of reach.

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from dkv.api.forwarding.peer_calls import TokenWithheld
 from dkv.cluster.discovery import Sighting, sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.identity import is_origin_of, origin_of
@@ -54,7 +55,6 @@ log = logging.getLogger(__name__)
 class _Status(msgspec.Struct):
     cluster: str = ""
     phase: str = ""
-    leader: dict[str, str] | None = None
     config: dict[str, Any] = {}
     restore: LoneRestore | None = None
 
@@ -175,6 +175,10 @@ class Yielding:
                 self._proven.add(claim)
             answer = await self._call(node.member.rest, "GET", "/status", None, self._clock.now() + CALL_S)
             return msgspec.convert(answer, _Status)
+        except (
+            TokenWithheld
+        ):  # The node passed the handshake before, and its successor accepts none until it has started.
+            return _Status(phase="starting")
         except (DkvError, HandshakeRefused, OSError, ValueError, msgspec.ValidationError) as error:
             if self._reminders.is_due(claim, self._clock.now()):
                 log.warning(
@@ -187,7 +191,7 @@ class Yielding:
             return None
         if not (self._config.join or status.config.get("join")):
             return None
-        return Rival(node.cluster, status.leader is not None, status.restore)
+        return Rival(node.cluster, status.phase != "starting", status.restore)
 
     def _cluster_at(self, node: Sighting, status: _Status | None) -> str | None:
         """Return the cluster of the process at the address of ``node``: "" if it has no data, and None if unknown.
@@ -209,5 +213,6 @@ class Yielding:
         return (
             f"{name} was restored, and serves nothing because {rival.member.name} ({rival.member.rest}) runs {which}."
             f"{writes} Nothing was deleted. To join that cluster, stop {name}, move {self._config.data_dir} away, and "
-            f"start it with --join. To use {name}'s data instead, stop that cluster's nodes, and restart {name}"
+            f"start it with --join. To use {name}'s data instead, stop {rival.member.name} and that cluster's other "
+            f"nodes, even if they have no leader, and restart {name}"
         )

@@ -49,6 +49,7 @@ class Process:
             command, stdout=subprocess.PIPE, stderr=self.log, text=True, start_new_session=own_session
         )
         self.ready: dict[str, Any] = {}
+        self.headers: dict[str, str] = {}
 
     def wait_ready(self) -> Process:
         return self._wait_event("ready")
@@ -75,7 +76,7 @@ class Process:
 
     def connect(self) -> tuple[http.client.HTTPConnection, dict[str, str]]:
         """A new connection, and the headers that its requests need."""
-        return http.client.HTTPConnection(self.ready["rest"], timeout=PATIENCE_S), {}
+        return http.client.HTTPConnection(self.ready["rest"], timeout=PATIENCE_S), dict(self.headers)
 
     def ask(self, method: str, path: str, body: Any = None) -> Reply:
         connection, headers = self.connect()
@@ -142,6 +143,19 @@ class Process:
 
 Start = Callable[..., Process]
 """``start(name, *flags, wait=True)``: a running node."""
+
+
+def with_root_token(start: Start, directory: Path) -> Start:
+    """Return a ``start`` whose nodes require a token, and whose requests carry it."""
+    token = "a-root-token-of-sufficient-length"
+    (directory / "root.token").write_text(token)
+
+    def start_with_token(name: str, *flags: str, **more: Any) -> Process:
+        process = start(name, "--token-file", str(directory / "root.token"), *flags, **more)
+        process.headers["Authorization"] = f"Bearer {token}"
+        return process
+
+    return start_with_token
 
 
 def eventually(check: Callable[[], Any], wanted: Any) -> None:

@@ -25,7 +25,9 @@ def lone(cluster, writes=0, yields_to=""):
         pytest.param(0, [lone(A, 5, B)], "", id="the other yields already"),
         pytest.param(9, [Rival(C, True)], C, id="a cluster with members"),
         pytest.param(9, [Rival(ORIGINAL, True)], ORIGINAL, id="the original"),
-        pytest.param(0, [Rival(ORIGINAL, False), Rival(A, False)], "", id="lost majorities"),
+        pytest.param(9, [Rival(ORIGINAL, False)], ORIGINAL, id="the original, still starting"),
+        pytest.param(9, [lone(ORIGINAL)], ORIGINAL, id="the original, itself a lone restored node"),
+        pytest.param(0, [Rival(A, False)], "", id="a starting node may be alone"),
     ],
 )
 def test_first_decision(writes, rivals, yields_to):
@@ -45,7 +47,7 @@ def test_a_node_resumes_once_the_original_has_long_been_silent():
 
 @pytest.mark.parametrize("cluster", [ORIGINAL, C])
 @pytest.mark.parametrize("others", [[], [lone(A)]], ids=["alone", "beside a lone node"])
-def test_a_node_keeps_yielding_to_a_cluster_that_answers_without_a_leader(cluster, others):
+def test_a_node_keeps_yielding_to_a_cluster_whose_only_answering_node_is_starting(cluster, others):
     rule = YieldRule(B)
     rule.decide(9, [Rival(cluster, True)], 0)
     rule.decide(9, [Rival(cluster, False), *others], 1000)

@@ -10,7 +10,7 @@ from dkv.cluster.restores import RESUME_S
 from dkv.node.yielding import POLL_INTERVAL_S
 from tests.system.commands import dkv
 from tests.system.kept_data import settle, take
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster, eventually, with_root_token
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +80,7 @@ def test_the_node_with_writes_serves_although_it_has_restarted(start, write, gro
     eventually(lambda: (yields(n1), yields(n2)), (True, False))
 
 
-def test_a_node_yields_to_the_original_only_if_it_joins_it_and_finds_a_leader(start, tmp_path):
+def test_a_node_yields_to_the_original_only_if_it_joins_it_and_also_after_a_restart(start, tmp_path):
     n1, n2, n3 = cluster(start, 3)
     n3.end()
     (tmp_path / "n3").rename(tmp_path / "n3.lost")
@@ -104,12 +104,18 @@ def test_a_node_yields_to_the_original_only_if_it_joins_it_and_finds_a_leader(st
     assert yields(n3), "n2 may only be rebooting"
     n3.end()
     n3 = start("n3", *addresses, *joining(n1))
-    assert serves_beside_n1(n3)
+    eventually(lambda: yields(n3), True)
+    assert "stop n1 and that cluster's other nodes, even if they have no leader" in n3.output()
+    n1.end()
+    n3.end()
+    n3 = start("n3", *addresses, *joining(n1))
     assert n3.get("colour") == "green"
 
 
-def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, tmp_path):
+@pytest.mark.parametrize("has_tokens", [False, True])
+def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, tmp_path, has_tokens):
     restore(start("old"), "n1", "n9")
+    start = with_root_token(start, tmp_path) if has_tokens else start
     n1, n2 = cluster(start, 2)
     n9 = start("n9", *joining(n1, n2))
     eventually(lambda: yields(n9), True)
