@@ -5,14 +5,14 @@ Until this node has caught up, it also uses gossip and *hints*: the members that
 (``members.json``). Without those addresses it could not reach any voter to fetch the rows.
 
 Invariant: a member's address is taken from gossip if the member is alive there, else from its row, else from a hint.
-Once the rows are known to be complete, they alone decide which members exist.
+Once the rows are known to be complete, they alone decide which members exist. Until then a row may be from before the
+member's last recorded move (``dkv.cluster.moves``), so that record takes precedence over the row.
 """
 
 from __future__ import annotations
 
-import logging
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 
@@ -22,7 +22,8 @@ from dkv.errors import BadRequest, LeaderHint, StartupError
 from dkv.kv.commands import SYSTEM_PREFIX, Row
 from dkv.protocol.addresses import parse_address
 from dkv.raft.configuration import NODE_ID
-from dkv.runtime.files import OS_FILES, Files, replace_file
+from dkv.runtime.background_file import BackgroundFile
+from dkv.runtime.files import Files, replace_file
 
 
 class MemberInfo(msgspec.Struct, frozen=True):
@@ -74,8 +75,6 @@ def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[st
         ) from None
 
 
-log = logging.getLogger(__name__)
-
 KEY_PREFIX = SYSTEM_PREFIX + "member/"
 
 
@@ -101,8 +100,9 @@ def members_in(rows: Mapping[str, Row]) -> list[MemberInfo]:
 class Directory:
     """The members as this node knows them, itself included."""
 
-    def __init__(self, me: MemberInfo, hints: Iterable[MemberInfo] = ()) -> None:
+    def __init__(self, me: MemberInfo, hints: Iterable[MemberInfo] = (), moved: Iterable[MemberInfo] = ()) -> None:
         self.me = me
+        self._moved = {member.identity: member for member in moved}
         self._hints = {member.identity: member for member in hints}
         self._heard: dict[str, MemberInfo] = {}
         self._rows: dict[str, MemberInfo] = {}
@@ -113,7 +113,14 @@ class Directory:
         """Replace the members known from applied rows. ``complete``: this node has caught up since it started."""
         self._rows = {member.identity: member for member in members}
         self._complete = self._complete or complete
+        if complete:
+            self._moved = {}
         self._leaders.clear()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether this node has caught up since it started, so that its rows are at least as new as its files."""
+        return self._complete
 
     def hear(self, alive: Iterable[MemberInfo]) -> bool:
         """Record which of the cluster's members are alive in gossip, and return whether anything has changed."""
@@ -128,7 +135,8 @@ class Directory:
     def members(self) -> list[MemberInfo]:
         """Return all known members, sorted by identity."""
         known = self._rows if self._complete else {**self._hints, **self._heard, **self._rows}
-        return [self._heard.get(identity, known[identity]) for identity in sorted(known)]
+        newer = self._moved | self._heard
+        return [newer.get(identity, known[identity]) for identity in sorted(known)]
 
     def row(self, identity: str) -> MemberInfo | None:
         """Return the replicated row of ``identity``, if there is one."""
@@ -140,7 +148,7 @@ class Directory:
         row = self._rows.get(identity)
         if row is None and self._complete:
             return None
-        return self._heard.get(identity) or row or self._hints.get(identity)
+        return self._heard.get(identity) or self._moved.get(identity) or row or self._hints.get(identity)
 
     def named(self, name: str) -> list[MemberInfo]:
         """Return the members with this name. There are several while a wiped node's former identity remains."""
@@ -192,7 +200,7 @@ def _crc(member: MemberInfo) -> int:
 
 
 def load_hints(path: Path) -> list[MemberInfo]:
-    """Read what ``save_hints`` wrote. Damaged entries are skipped, so that no wrong address is contacted."""
+    """Read what ``HintsFile`` wrote. Damaged entries are skipped, so that no wrong address is contacted."""
     try:
         hints = msgspec.json.decode(path.read_bytes(), type=list[_Hint])
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -201,47 +209,14 @@ def load_hints(path: Path) -> list[MemberInfo]:
     return [MemberInfo(each.identity, each.name, each.rest, each.raft) for each in whole]
 
 
-class HintsFile:
-    """Writes ``members.json`` in the background. Of several changes during one write, only the last is written."""
-
-    def __init__(
-        self,
-        path: Path,
-        background: Callable[[Callable[[], None], Callable[[object], None]], None],
-        *,
-        files: Files = OS_FILES,
-    ) -> None:
-        """``background(work, done)`` runs ``work`` in a thread, then calls ``done`` with its result or exception."""
-        self._path = path
-        self._background = background
-        self._files = files
-        self._next: list[MemberInfo] | None = None
-        self._writing = False
+class HintsFile(BackgroundFile):
+    """Writes ``members.json`` in the background."""
 
     def remember(self, members: list[MemberInfo]) -> None:
-        if not members:
-            return  # A founder that has not written its own row yet sees no members. Keep the file's entry for it.
-        self._next = members
-        if not self._writing:
-            self._write()
-
-    def _write(self) -> None:
-        members = self._next or []
-        self._next = None
-        self._writing = True
-        self._background(lambda: save_hints(self._path, members, self._files), self._written)
-
-    def _written(self, outcome: object) -> None:
-        self._writing = False
-        if isinstance(outcome, OSError):
-            log.warning("%s could not be written, which does not affect the data: %s", self._path, outcome)
-        elif isinstance(outcome, Exception):
-            raise outcome
-        if self._next is not None:
-            self._write()
+        if members:  # A founder that has not written its own row yet sees no members. Keep the file's entry for it.
+            self.replace(encode_hints(members))
 
 
-def save_hints(path: Path, members: Iterable[MemberInfo], files: Files = OS_FILES) -> None:
-    """Replace the hints file atomically. It is durable on return. Raises ``OSError``."""
+def encode_hints(members: Iterable[MemberInfo]) -> bytes:
     hints = [_Hint(each.identity, each.name, each.rest, each.raft, _crc(each)) for each in members]
-    replace_file(files, path, msgspec.json.format(msgspec.json.encode(hints), indent=1))
+    return msgspec.json.format(msgspec.json.encode(hints), indent=1)

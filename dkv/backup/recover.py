@@ -28,6 +28,7 @@ from dkv.backup.stopped_node import INTERRUPTED, Stopped, log_paths, stamps_of
 from dkv.backup.survivors import Survivors
 from dkv.cluster import damage, lost
 from dkv.cluster import identity as identities
+from dkv.cluster.moves import MOVES_FILE
 from dkv.directory import KEY_PREFIX as MEMBER_PREFIX
 from dkv.directory import MemberInfo, name_in
 from dkv.errors import StartupError
@@ -46,7 +47,7 @@ from dkv.runtime.files import OS_FILES
 PROBE_S: Final = 3.0
 """How long a member has to answer a probe. A running one takes milliseconds."""
 
-_MEMBER_FILES: Final = ("members.json", "join.json", SNAPSHOT)
+_MEMBER_FILES: Final = ("members.json", "join.json", MOVES_FILE, SNAPSHOT)
 """The files that name the old cluster's members, which a recovery removes. Saved ports and gossip keys stay."""
 
 

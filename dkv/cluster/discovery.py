@@ -27,6 +27,9 @@ IDENTITY_TAG: Final = "id"
 YIELDS_TAG: Final = "yields"
 """The name of a tag that a restored node has while it yields to another cluster, so that joiners pass it over."""
 
+MOVES_TAG: Final = "moves"
+"""The name of the tag that counts the changes of a node's Raft address (``dkv.cluster.moves``)."""
+
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 
@@ -37,6 +40,7 @@ class Sighting(msgspec.Struct, frozen=True):
     ``since``: when it got its current ``status``, on this node's clock.
     ``version``: its version of dkv, or empty if its tags have none.
     ``state_bytes_max``: its memory limit for keys and values, or 0 if its tags have none.
+    ``moves``: how often its Raft address has changed, or None if its tags do not say.
     """
 
     member: MemberInfo
@@ -46,6 +50,7 @@ class Sighting(msgspec.Struct, frozen=True):
     version: str = ""
     state_bytes_max: int = 0
     yields: bool = False
+    moves: int | None = None
 
     @property
     def is_alive(self) -> bool:
@@ -77,6 +82,7 @@ def sighting(view: MemberView) -> Sighting | None:
     except BadRequest:
         return None
     room = view.tags.get("room", "")
+    moves = view.tags.get(MOVES_TAG, "")
     return Sighting(
         member,
         view.tags.get("cluster", ""),
@@ -85,6 +91,7 @@ def sighting(view: MemberView) -> Sighting | None:
         view.tags.get("version", ""),
         int(room) if _NUMBER.fullmatch(room) else 0,
         YIELDS_TAG in view.tags,
+        int(moves) if _NUMBER.fullmatch(moves) else None,
     )
 
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import dkv
-from dkv.cluster.discovery import IDENTITY_TAG, YIELDS_TAG, sighting, tags_of
+from dkv.cluster.discovery import IDENTITY_TAG, MOVES_TAG, YIELDS_TAG, sighting, tags_of
 from dkv.config import Config
 from dkv.directory import MemberInfo
 from dkv.errors import StartupError
@@ -72,6 +72,7 @@ class GossipAgent:
         on_departed: Callable[[], None],
         advertise: GossipAddress | None = None,
         known: Iterable[MemberInfo] = (),
+        moves: int | None = None,
         faults: Faults | None = None,
         files: Files = OS_FILES,
     ) -> None:
@@ -79,11 +80,13 @@ class GossipAgent:
 
         ``cluster``: the id of this node's cluster, empty if it has none yet.
         ``address``: the bound address. ``advertise``: the address that others are told, if it differs.
-        ``known``: the members of the last run. The callbacks are those of ``Agent``.
+        ``known``: the members of the last run. ``moves``: how often this node has moved, if that is known.
+        The callbacks are those of ``Agent``.
         """
         self._me = me
         self._cluster = cluster
         self._yields = False
+        self._moves = moves
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
         listen, advertised = config.endpoints["gossip"]
@@ -164,6 +167,8 @@ class GossipAgent:
 
     def _tags(self) -> Mapping[str, str]:
         tags = tags_of(self._me, dkv.__version__, self._cluster, state_bytes_max=self._state_bytes_max)
+        if self._moves is not None:
+            tags[MOVES_TAG] = str(self._moves)
         return tags | {YIELDS_TAG: "1"} if self._yields else tags
 
     def _wall_s(self) -> float:

@@ -20,6 +20,7 @@ from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import is_origin_of, origin_of, replaces
 from dkv.cluster.member_queries import Call, is_stopping
+from dkv.cluster.moves import Moves
 from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
@@ -97,10 +98,12 @@ class Membership:
         clock: Clock,
         call: Call,
         remember: Callable[[list[MemberInfo]], None],
+        moves: Moves,
+        remember_moves: Callable[[bytes], None],
         record_not_alone: Callable[[], None] | None = None,
         value_bytes_max: int = 0,
     ) -> None:
-        """``remember`` stores the members for the next start.
+        """``remember`` stores the members for the next start, and ``remember_moves`` the encoded ``moves``.
 
         ``record_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the
         first joiner is admitted, and records on disk that the node is no longer alone.
@@ -116,6 +119,8 @@ class Membership:
         self._clock = clock
         self._call = call
         self._remember = remember
+        self.moves = moves
+        self._remember_moves = remember_moves
         self._group = replica.group
         self._change = asyncio.Lock()
         self._leaving: list[str] = []
@@ -150,6 +155,7 @@ class Membership:
             self._rows = self._replica.machine.system
             self._removed.difference_update(member.identity for member in members_in(self._rows))
             self._directory.follow(members_in(self._rows), complete=False)
+            self._hear()
             self._force_leave()
             self.refresh()
 
@@ -157,13 +163,30 @@ class Membership:
         """Update the directory from gossip's members, and warn of nodes that belong to other clusters."""
         self._sightings = sightings(self._gossip.members())
         self.has_news.set()
-        ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
-        if self._directory.hear(ours):
+        if self._hear():
             self.refresh()
         else:
             self.update_links()
         self._force_leave()
         self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
+
+    def _hear(self) -> bool:
+        """Give the directory the members that are alive in gossip, and return whether they have changed.
+
+        A copy that a member has left behind is no member.
+        """
+        ours = [each for each in self._sightings if each.cluster == self._cluster]
+        if self._directory.is_complete and self.moves.follow(members_in(self._replica.machine.system), ours):
+            self._remember_moves(self.moves.encode())
+        alive = []
+        for each in ours:
+            if not each.is_alive:
+                continue
+            if not self.moves.is_left_behind(each):
+                alive.append(each.member)
+            elif self._reminders.is_due(each.member, self._clock.now()):
+                log.warning("%s", _why_kept_out(each.member))
+        return self._directory.hear(alive)
 
     def _warn_of_foreign_nodes(self, strangers: list[Sighting]) -> None:
         """Log a warning for each node of another cluster, such as one that was wiped and started without --join."""
@@ -215,6 +238,7 @@ class Membership:
     def caught_up(self) -> None:
         """Note that this node's rows are up to date, so that the directory ignores members saved by earlier runs."""
         self._directory.follow(members_in(self._replica.machine.system), complete=True)
+        self._hear()
         self.refresh()
 
     def refresh(self) -> None:
@@ -264,7 +288,12 @@ class Membership:
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     async def _refuse_copy(self, joiner: MemberInfo, deadline: float) -> None:
-        """Refuse a member's new address while it still answers at the old one: two copies could vote twice."""
+        """Refuse a member's new address while it still answers at the old one: two copies could vote twice.
+
+        Also refuse a copy from before the member's last move, which lacks its later votes and writes.
+        """
+        if any(each.member == joiner and self.moves.is_left_behind(each) for each in self._sightings):
+            raise MembershipRefused(_why_kept_out(joiner))
         known = self._directory.find(joiner.identity)
         if known is None or known.raft == joiner.raft:
             return
@@ -590,3 +619,10 @@ class Membership:
                 yield progress
         finally:
             self._change.release()
+
+
+def _why_kept_out(copy: MemberInfo) -> str:
+    return (
+        f"The process at {copy.rest} is kept out, because it runs on a data directory from before {copy.name} moved. "
+        f"Stop it, and start {copy.name} on the directory that it used last."
+    )

@@ -25,6 +25,18 @@ class Gossiping(msgspec.Struct, frozen=True):
     address: str
 
 
+class Move(msgspec.Struct, frozen=True):
+    """The addresses to which a member has last moved, and how often it has moved (``dkv.cluster.moves``)."""
+
+    rest: str
+    raft: str
+    count: int
+
+    def supersedes(self, raft: str, count: int | None) -> bool:
+        """Whether a process of that member, at ``raft`` and with its own ``count``, knows nothing of this move."""
+        return raft != self.raft and count is not None and count <= self.count
+
+
 class Listed(msgspec.Struct, frozen=True):
     """A member in the answer to ``GET /nodes``. ``id`` is its name."""
 
@@ -36,6 +48,7 @@ class Listed(msgspec.Struct, frozen=True):
     reachable: bool
     voter: bool = True
     gossip: Gossiping | None = None
+    last_move: Move | None = None
 
 
 class Nodes(msgspec.Struct, frozen=True):

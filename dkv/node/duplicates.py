@@ -5,7 +5,8 @@ the same identity there, this one is the duplicate. It keeps running, but only r
 exited, a supervisor would restart it until the original happened to be down, and it would then vote with old data.
 
 A copy from before a move of the node has an outdated address on record. So until a leader contacts it, a node also asks
-its peers where they reach its identity, and tries a handshake there.
+its peers where they reach its identity, and tries a handshake there. Even if the original is down, a peer that has
+recorded the move (``dkv.cluster.moves``) shows that this process is a copy. That peer must pass a handshake too.
 
 The handshake is made as ``NAME.duplicate.RANDOM.ADDRESS``, which displaces no link, also at older versions. Duplicates
 that this check misses are refused by their peers (``dkv.net.door``).
@@ -17,13 +18,13 @@ import asyncio
 import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from dkv.cluster.member_queries import Call
-from dkv.cluster.precedence import Nodes
+from dkv.cluster.precedence import Listed, Nodes
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError
 from dkv.net.handshake import NAME_BYTES_MAX, HandshakeRefused
@@ -53,6 +54,13 @@ REPORTS_MAX: Final = 16
 _DUPLICATE: Final = ".duplicate."
 
 
+class Original(NamedTuple):
+    """The node of which this process is a duplicate: its Raft address, and whether it has answered there."""
+
+    raft: str
+    has_answered: bool = True
+
+
 class DuplicateCheck:
     """Finds out whether this process is a duplicate, and collects the reports of its own duplicates."""
 
@@ -61,14 +69,16 @@ class DuplicateCheck:
         me: MemberInfo,
         cluster: str,
         hints: Sequence[MemberInfo],
+        moves: int | None,
         prove: Callable[[MemberInfo, str, str, str], Awaitable[None]],
         call: Call,
         clock: Clock,
     ) -> None:
-        """``hints`` are the members of the last run, with this node's recorded address."""
+        """``hints`` are the members of the last run, with this node's recorded address. ``moves`` is its own count."""
         self._recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
-        self._peers = deque(each.rest for each in hints if each.identity != me.identity)
+        self._peers = deque(each for each in hints if each.identity != me.identity)
         self._me = me
+        self._moves = moves
         self._cluster = cluster
         self._prove = prove
         self._call = call
@@ -81,15 +91,15 @@ class DuplicateCheck:
         self._has_reached_itself = False
         self._reported_at: dict[str, float] = {}
 
-    async def find_at_start(self) -> str | None:
-        """Return the original's Raft address if it answers at the recorded one. ``find_later`` must follow."""
+    async def find_at_start(self) -> Original | None:
+        """Return the original if it answers at the recorded one. ``find_later`` must follow."""
         return await self._probe(self._recorded, PROBE_S if self._has_moved else OWN_ADDRESS_PROBE_S)
 
-    async def find_anywhere(self) -> str | None:
-        """Return the original's Raft address if it answers at the recorded one, or at the one that the peers list."""
+    async def find_anywhere(self) -> Original | None:
+        """Return the original if it answers at the recorded one, or if the peers know where it has moved."""
         return await self._probe(self._recorded) or await self._probe_listed()
 
-    async def find_later(self, is_accepted: Callable[[], bool]) -> str | None:
+    async def find_later(self, is_accepted: Callable[[], bool]) -> Original | None:
         """Keep looking until the cluster has accepted this node at its address: the original may be cut off from it."""
         found = await self._probe(self._recorded) if self._has_timed_out else None
         while found is None:
@@ -105,34 +115,46 @@ class DuplicateCheck:
             await asyncio.sleep(REPORT_INTERVAL_S)
             await self._probe(original)
 
-    async def _probe(self, address: str, timeout_s: float = PROBE_S) -> str | None:
-        """Return ``address`` if another process proves this node's identity there."""
+    async def _probe(self, address: str, timeout_s: float = PROBE_S) -> Original | None:
+        """Return the original if another process proves this node's identity at ``address``."""
         self._has_reached_itself = False
+        has_passed = await self._passes_handshake(address, self._me.identity, timeout_s)
+        return Original(address) if has_passed and not self._has_reached_itself else None
+
+    async def _passes_handshake(self, address: str, identity: str, timeout_s: float) -> bool:
         self._has_timed_out = False
         try:
             async with asyncio.timeout(timeout_s):
-                await self._prove(self._caller, address, self._cluster, self._me.identity)
+                await self._prove(self._caller, address, self._cluster, identity)
         except (HandshakeRefused, OSError, ValueError) as error:
             self._has_timed_out = isinstance(error, TimeoutError)
-            return None
-        return None if self._has_reached_itself else address
+            return False
+        return True
 
-    async def _probe_listed(self) -> str | None:
-        """Ask some peers for this node's address, and probe it if it is a third one. The peers take turns."""
+    async def _probe_listed(self) -> Original | None:
+        """Ask some peers about this node. Probe the address that they list, if it is a third one. They take turns."""
         asked = list(self._peers)[:ASKED_MAX]
         self._peers.rotate(-ASKED_MAX)
-        for address in set(await asyncio.gather(*map(self._listed_by, asked))):
-            if address and address not in (self._me.raft, self._recorded) and await self._probe(address):
-                return address
+        answers = await asyncio.gather(*map(self._listed_by, asked))
+        listings = {peer: listed for peer, listed in zip(asked, answers, strict=True) if listed is not None}
+        for address in {listed.raft for listed in listings.values()} - {"", self._me.raft, self._recorded}:
+            if original := await self._probe(address):
+                return original
+        for peer, listed in listings.items():
+            move = listed.last_move
+            if move is None or not move.supersedes(self._me.raft, self._moves):
+                continue
+            if await self._passes_handshake(peer.raft, peer.identity, PROBE_S):
+                return Original(move.raft, has_answered=False)
         return None
 
-    async def _listed_by(self, rest: str) -> str | None:
+    async def _listed_by(self, peer: MemberInfo) -> Listed | None:
         try:
-            answer = await self._call(rest, "GET", "/nodes", None, self._clock.now() + PROBE_S)
+            answer = await self._call(peer.rest, "GET", "/nodes", None, self._clock.now() + PROBE_S)
             members = msgspec.convert(answer, Nodes).members
         except (DkvError, msgspec.ValidationError):
             return None
-        return next((member.raft for member in members if member.identity == self._me.identity), None)
+        return next((member for member in members if member.identity == self._me.identity), None)
 
     def called_by(self, caller: str) -> None:
         """Note a peer that has passed the handshake."""

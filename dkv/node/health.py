@@ -151,6 +151,16 @@ def duplicate(name: str, original: str) -> Trouble:
     return Trouble("duplicate", text, "started")
 
 
+def left_behind(name: str, moved_to: str) -> Trouble:
+    """Return the trouble of a process that runs on the directory from before its node's move. It reports no other."""
+    text = (
+        f"this process runs on a copy of the data directory from before {name} moved to {moved_to}. It may lack "
+        f"acknowledged writes, so it serves nothing. Stop it, and never start the copy again. Start {name} on the "
+        f"directory that it used last; if that is lost, start {name} with --join and an empty --data-dir"
+    )
+    return Trouble("duplicate", text, "started")
+
+
 def troubles(node: Condition) -> list[Trouble]:
     """Return the node's troubles, the worst first."""
     return list(_troubles(node))

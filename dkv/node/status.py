@@ -388,6 +388,7 @@ class NodeOperations:
             "voter": member.identity in status.voters,
             "leader": member.identity == status.leader,
             "reachable": me or components.peers.is_up(member.identity),
+            "last_move": to_builtins(components.membership.moves.last_of(member.identity)),
             "gossip": None
             if view is None
             else {

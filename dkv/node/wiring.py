@@ -20,6 +20,7 @@ from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.member_queries import Call
 from dkv.cluster.membership import Membership
+from dkv.cluster.moves import MOVES_FILE, Moves
 from dkv.cluster.slow_leader import SlowLeader
 from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config
@@ -42,6 +43,7 @@ from dkv.raft.host import Host
 from dkv.raft.options import shared, staggered
 from dkv.raft.replica import Replica
 from dkv.raft.storage.storage import Storage
+from dkv.runtime.background_file import BackgroundFile
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 from dkv.runtime.linux import move_heap
@@ -74,7 +76,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     new_replica: Callable[..., Replica[KeyValue]] = Replica
     """The simulator passes its own links, and replicas that report what they apply."""
 
-    async def assemble(self, storage: Storage, identity: Identity, directory: Directory) -> Components:
+    async def assemble(self, storage: Storage, identity: Identity, directory: Directory, moves: Moves) -> Components:
         """Recover the replica of the home group (the Raft group that includes every node), and build the components.
 
         Nothing is started. Raises ``Damaged``.
@@ -108,6 +110,10 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             clock=self.clock,
             call=self.call,
             remember=HintsFile(self.hints, host.background, files=storage.files).remember,
+            moves=moves,
+            remember_moves=BackgroundFile(
+                self.hints.with_name(MOVES_FILE), host.background, files=storage.files
+            ).replace,
             record_not_alone=record_not_alone if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )

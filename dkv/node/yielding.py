@@ -175,9 +175,7 @@ class Yielding:
                 self._proven.add(claim)
             answer = await self._call(node.member.rest, "GET", "/status", None, self._clock.now() + CALL_S)
             return msgspec.convert(answer, _Status)
-        except (
-            TokenWithheld
-        ):  # The node passed the handshake before, and its successor accepts none until it has started.
+        except TokenWithheld:  # A node answers at that address, but accepts no handshake until it has started.
             return _Status(phase="starting")
         except (DkvError, HandshakeRefused, OSError, ValueError, msgspec.ValidationError) as error:
             if self._reminders.is_due(claim, self._clock.now()):

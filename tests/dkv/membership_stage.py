@@ -9,8 +9,9 @@ from typing import Any
 import dkv
 from dkv.cluster.autopilot import Autopilot, Picture
 from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
-from dkv.cluster.discovery import tags_of
+from dkv.cluster.discovery import MOVES_TAG, tags_of
 from dkv.cluster.membership import Membership
+from dkv.cluster.moves import Moves
 from dkv.directory import JoinRequest, MemberInfo
 from dkv.errors import NotReady
 from dkv.gossip.agent.views import MemberView
@@ -69,6 +70,13 @@ class FakeGossip:
         address = Address("127.0.0.1", 40000)
         self.views[info.name] = MemberView(info.name, address, tags_of(info, version, cluster), status, -1000.0)
 
+    def see_moved(self, info: MemberInfo, moves: int) -> None:
+        self.see(info)
+        view = self.views[info.name]
+        self.views[info.name] = MemberView(
+            info.name, view.address, {**view.tags, MOVES_TAG: str(moves)}, view.status, 0
+        )
+
     def members(self) -> list[MemberView]:
         return list(self.views.values())
 
@@ -90,6 +98,7 @@ class Cluster:
         self.answers: list[Exception] = []
         self.unready: set[str] = set()
         self.remembered: list[MemberInfo] = []
+        self.remembered_moves: list[bytes] = []
         inside.directory.follow([], complete=False)
         self.membership = self.new_membership(record_not_alone)
         self.looks, look = 0, self.membership.picture
@@ -124,6 +133,8 @@ class Cluster:
             clock=inside.clock,
             call=self.call,
             remember=self.remember,
+            moves=Moves(inside.directory.me),
+            remember_moves=self.remembered_moves.append,
             record_not_alone=record_not_alone,
         )
 

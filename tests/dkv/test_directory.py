@@ -12,12 +12,12 @@ from dkv.directory import (
     HintsFile,
     MemberInfo,
     checked,
+    encode_hints,
     key_of,
     load_hints,
     members_in,
     name_in,
     recall_targets,
-    save_hints,
 )
 from dkv.errors import BadRequest, StartupError
 from dkv.kv.commands import Row
@@ -91,7 +91,7 @@ def test_rows_that_are_no_members_are_ignored() -> None:
 def test_hints_survive_a_restart(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
     assert load_hints(path) == []
-    save_hints(path, [N1, N2])
+    path.write_bytes(encode_hints([N1, N2]))
     assert load_hints(path) == [N1, N2]
     path.write_text("{")
     assert load_hints(path) == []
@@ -153,8 +153,17 @@ def test_what_cannot_be_kept_is_not_begun(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_no_flipped_bit_makes_a_hint_name_a_stranger(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
-    save_hints(path, [N1])
+    path.write_bytes(encode_hints([N1]))
     whole = path.read_bytes()
     for bit in range(8 * len(whole)):
         path.write_bytes((int.from_bytes(whole) ^ 1 << bit).to_bytes(len(whole)))
         assert load_hints(path) in ([], [N1])
+
+
+def test_a_recorded_move_overrides_a_replayed_row_until_the_rows_are_complete() -> None:
+    moved = MemberInfo(N2.identity, N2.name, "127.0.0.9:1", "127.0.0.9:2")
+    directory = Directory(N1, [N2], [moved])
+    directory.follow([N1, N2], complete=False)
+    assert (directory.find(N2.identity), directory.members()) == (moved, [N1, moved])
+    directory.follow([N1, N2], complete=True)
+    assert (directory.find(N2.identity), directory.members()) == (N2, [N1, N2])

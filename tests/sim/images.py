@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dkv.cluster import identity as identities
-from dkv.directory import MemberInfo, recall_targets, save_hints
+from dkv.directory import MemberInfo, encode_hints, recall_targets
 from dkv.gossip.agent.memory import KEYRING, SNAPSHOT
 from dkv.gossip.wire.encryption import Keyring, keyring_as_json
 from dkv.node.listeners import Ports, save_ports
@@ -84,7 +84,7 @@ class _Writer:
         self._logs = dict.fromkeys(GROUPS, GroupTwin(GENESIS, 0, None, VOTERS))
         self._commands = {group: [entry.command for entry in GENESIS] for group in GROUPS}
         self._earlier: list[Contents] = []
-        save_hints(directory / "members.json", MEMBERS)
+        (directory / "members.json").write_bytes(encode_hints(MEMBERS))
         save_ports(directory / "ports.json", Ports(7001 + number, 7101 + number, 7201 + number))
         recall_targets(directory / "join.json", [f"127.0.0.1:{7203 - number}"], OS_FILES)
         (directory / SNAPSHOT).write_text(f"alive: n3 127.0.0.1:7203\nclock: {7 + number}\n")

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from dkv.backup.stopped_node import Stopped, stopped_node
 from dkv.cluster import identity as identities
-from dkv.directory import MemberInfo, save_hints
+from dkv.directory import MemberInfo, encode_hints
 from dkv.errors import StartupError
 from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupId
 from dkv.raft.storage import journal, salvage, segments
@@ -62,7 +62,7 @@ class Writer:
         self._voters = tuple(member.identity for member in members)
         me = identities.Identity(cluster=self._cluster, name="n1", identity=self._voters[0], founder=self._voters[0])
         directory.mkdir()
-        save_hints(directory / "members.json", members)
+        (directory / "members.json").write_bytes(encode_hints(members))
         if file_format > FORMAT_MAX:
             size_bytes = rng.choice((16, 32, 64)) * BLOCK_BYTES
             create_log(

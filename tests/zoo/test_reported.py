@@ -226,7 +226,16 @@ def removal_counts_dead_voters() -> bool:
     replica: Any = stage[A]
     clock: Any = stage
     membership = Membership(
-        others, replica, *[others] * 4, cluster=CLUSTER, founder=A, clock=clock, call=others, remember=others
+        others,
+        replica,
+        *[others] * 4,
+        cluster=CLUSTER,
+        founder=A,
+        clock=clock,
+        call=others,
+        remember=others,
+        moves=others,
+        remember_moves=others,
     )
     with suppress(MembershipRefused):
         asyncio.run(membership.remove("b", stage.time + PATIENCE_S))

@@ -322,6 +322,7 @@ CLUSTER: Final[Mapping[str, OperationDoc]] = {
                         "voter": True,
                         "leader": True,
                         "reachable": True,
+                        "last_move": None,
                     }
                 ],
                 "others": [],

@@ -13,7 +13,7 @@ from dkv.backup.restore import REVISION_GAP, write_checkpoint
 from dkv.backup.survivors import survivors_in
 from dkv.cluster import damage, set_aside
 from dkv.cluster import identity as identities
-from dkv.directory import MemberInfo, save_hints
+from dkv.directory import MemberInfo, encode_hints
 from dkv.errors import StartupError
 from dkv.kv import locks
 from dkv.kv.commands import Batch, Command, Op, encode_batch
@@ -55,7 +55,7 @@ def make(directory, file_format=segments.FORMAT, cluster=CLUSTER, voters=VOTERS)
         storage.raise_format(file_format)
         storage.found_group(1, voters)
         storage.be_sparing(file_format > FORMAT_MAX)
-        save_hints(running / "members.json", [MemberInfo(me, me[:2], "127.0.0.1:1", "127.0.0.1:1")])
+        (running / "members.json").write_bytes(encode_hints([MemberInfo(me, me[:2], "127.0.0.1:1", "127.0.0.1:1")]))
         log = storage.group(1)
         log.set_hard_state(1, None)
         for index in range(2, LAST + 1):

@@ -456,3 +456,23 @@ async def test_one_older_member_holds_the_feature_level_back_and_none_comes_in_a
     cluster.membership.on_gossip_change()
     await cluster.membership.advance(cluster.inside.soon())
     assert len(cluster.replica.payloads) == entries + 1
+
+
+@pytest.mark.asyncio
+async def test_the_copy_that_a_moved_member_left_behind_is_neither_dialled_nor_admitted(cluster: Cluster) -> None:
+    moved = MemberInfo(N3.identity, N3.name, "127.0.0.9:1", "127.0.0.9:2")
+    cluster.membership.caught_up()
+    cluster.gossip.see_moved(moved, 1)
+    cluster.membership.on_gossip_change()
+    assert not cluster.remembered_moves, "the cluster has not accepted the move yet"
+    await cluster.join(moved)
+    cluster.membership.follow()
+    assert len(cluster.remembered_moves) == 1
+    cluster.gossip.see_moved(N3, 0)
+    cluster.membership.on_gossip_change()
+    assert cluster.links.addresses[N3.identity] == moved.raft
+    with pytest.raises(MembershipRefused, match="from before n3 moved"):
+        await cluster.join(N3)
+    cluster.gossip.see_moved(N3, 2)
+    cluster.membership.on_gossip_change()
+    assert cluster.links.addresses[N3.identity] == N3.raft, "the member itself may move back"

@@ -8,7 +8,7 @@ import pytest
 from dkv.directory import MemberInfo
 from dkv.errors import Unreachable
 from dkv.node import duplicates
-from dkv.node.duplicates import DuplicateCheck
+from dkv.node.duplicates import DuplicateCheck, Original
 from dkv.runtime.clock import MonotonicClock
 
 pytestmark = pytest.mark.asyncio
@@ -20,11 +20,12 @@ PEERS = [MemberInfo(f"p{number}.1", f"p{number}", f"p{number}:1", f"p{number}:2"
 class Network:
     """``answers`` has "original", "itself" or "silent" for a Raft address. Only the last peer runs."""
 
-    def __init__(self, answers, listed=ME.raft):
+    def __init__(self, answers, listed=ME.raft, last_move=None, moves=0):
         self.answers = answers
         self.listed = listed
+        self.last_move = last_move
         self.probes = []
-        self.check = DuplicateCheck(ME, "c1", [ME, *PEERS], self.prove, self.call, MonotonicClock())
+        self.check = DuplicateCheck(ME, "c1", [ME, *PEERS], moves, self.prove, self.call, MonotonicClock())
 
     async def prove(self, caller, address, cluster, identity):
         self.probes.append(address)
@@ -40,7 +41,7 @@ class Network:
         if rest != PEERS[-1].rest:
             raise Unreachable("It is down.")
         member = msgspec.structs.asdict(ME) | {"id": "n3", "raft": self.listed, "leader": False, "reachable": True}
-        return {"node": "p4", "cluster": "c1", "members": [member]}
+        return {"node": "p4", "cluster": "c1", "members": [member | {"last_move": self.last_move}]}
 
     async def find_later(self, searches):
         accepted = iter([False] * searches + [True])
@@ -53,7 +54,7 @@ def _timeouts(monkeypatch):
     monkeypatch.setattr(duplicates, "PROBE_S", 3600)
 
 
-@pytest.mark.parametrize(("answer", "found"), [("itself", None), ("original", ME.raft)])
+@pytest.mark.parametrize(("answer", "found"), [("itself", None), ("original", Original(ME.raft))])
 async def test_a_start_does_not_wait_for_a_proxy_at_its_own_address_but_looks_there_again(answer, found):
     network = Network({ME.raft: "silent"})
     async with asyncio.timeout(30):
@@ -69,9 +70,24 @@ async def test_an_ordinary_restart_makes_one_probe():
     assert network.probes == [ME.raft]
 
 
-@pytest.mark.parametrize(("answer", "found"), [("original", "there:2"), ("itself", None), (None, None)])
+@pytest.mark.parametrize(("answer", "found"), [("original", Original("there:2")), ("itself", None), (None, None)])
 async def test_the_address_that_a_peer_lists_is_probed(answer, found):
     network = Network({"there:2": answer}, listed="there:2")
     assert await network.check.find_at_start() is None
     assert await network.find_later(2) == found
     assert "there:2" in network.probes
+
+
+@pytest.mark.parametrize(
+    ("answers", "moves", "found"),
+    [
+        pytest.param({"p4:2": "original"}, 0, Original("there:2", has_answered=False), id="left behind"),
+        pytest.param({"p4:2": "original", "there:2": "original"}, 0, Original("there:2"), id="the original runs"),
+        pytest.param({}, 0, None, id="the peer fails the handshake"),
+        pytest.param({"p4:2": "original"}, 2, None, id="it has moved back"),
+        pytest.param({"p4:2": "original"}, None, None, id="its count is unknown"),
+    ],
+)
+async def test_a_move_that_a_verified_peer_has_recorded_reveals_a_copy(answers, moves, found):
+    last_move = {"rest": "there:1", "raft": "there:2", "count": 1}
+    assert await Network(answers, "there:2", last_move, moves).find_later(2) == found

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.commands import dkv
-from tests.system.processes import Process, Start, cluster, eventually
+from tests.system.processes import Process, Start, cluster, eventually, with_root_token
 
 pytestmark = pytest.mark.slow
 
@@ -74,3 +74,46 @@ def test_a_node_with_a_new_host_name_is_not_its_own_duplicate(start: Start) -> N
     n2 = start("n2", "--advertise-raft", "localhost")
     assert n2.get("colour") == "green"
     assert "duplicate" not in [trouble["code"] for trouble in n2.ask("GET", "/status").json["troubles"]]
+
+
+@pytest.mark.parametrize("has_tokens", [False, True])
+def test_the_old_host_of_a_moved_node_stays_out_after_a_power_cut(
+    start: Start, tmp_path: Path, has_tokens: bool
+) -> None:
+    start = with_root_token(start, tmp_path) if has_tokens else start
+    n1, n2, old = cluster(start, 3)
+    old.end()
+    shutil.copytree(tmp_path / "n3", tmp_path / "moved")
+    (tmp_path / "moved" / "ports.json").unlink()
+    moved = start("n3", "--data-dir", str(tmp_path / "moved"))
+    eventually((tmp_path / "n2" / "moves.json").exists, True)
+    n2.end()
+    n1.put("balance", "0")
+    n1.end(signal.SIGKILL)
+    moved.end(signal.SIGKILL)
+
+    n2 = start("n2")
+    start("n3", wait=False)
+    eventually(lambda: f"from before n3 moved to {moved.ready['raft']}" in old.output(), True)
+    assert "with --join and an empty --data-dir" in old.ask("GET", "/status").json["troubles"][0]["message"]
+    assert n2.leader() is None
+    start("n3", "--data-dir", str(tmp_path / "moved"))
+    assert n2.get("balance") == "0"
+
+
+def test_a_node_moves_back_with_its_directory_and_moves_again_with_a_damaged_count(
+    start: Start, tmp_path: Path
+) -> None:
+    n1, n2 = cluster(start, 2)
+    first_raft = n2.ready["raft"]
+    for step, flags in enumerate([("--raft", "127.0.0.1:0"), ("--raft", first_raft), ("--raft", "127.0.0.1:0")]):
+        former_raft = n2.ready["raft"]
+        n2.end()
+        (tmp_path / "n2" / "ports.json").unlink()
+        if step == 2:
+            (tmp_path / "n2" / "moves.json").write_text("{")
+        n2 = start("n2", *flags, "--join", n1.ready["gossip"])
+        assert n2.ready["raft"] != former_raft
+        n2.put("step", str(step))
+        last_move = {"rest": n2.ready["rest"], "raft": n2.ready["raft"], "count": step + 1} if step < 2 else None
+        eventually(lambda: n1.ask("GET", "/nodes").json["members"][1]["last_move"], last_move)

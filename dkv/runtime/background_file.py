@@ -1,0 +1,43 @@
+"""A small file that is replaced in the background, because the event loop must not wait for a flush."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from dkv.runtime.files import OS_FILES, Files, replace_file
+
+Background = Callable[[Callable[[], None], Callable[[object], None]], None]
+"""``background(work, done)`` runs ``work`` in a thread, then calls ``done`` with its result or exception."""
+
+log = logging.getLogger(__name__)
+
+
+class BackgroundFile:
+    """Of several changes during one write, only the last is written. A failed write is only logged."""
+
+    def __init__(self, path: Path, background: Background, *, files: Files = OS_FILES) -> None:
+        self._path = path
+        self._background = background
+        self._files = files
+        self._next: bytes | None = None
+        self._is_writing = False
+
+    def replace(self, content: bytes) -> None:
+        if self._is_writing:
+            self._next = content
+            return
+        self._next = None
+        self._is_writing = True
+        self._background(partial(replace_file, self._files, self._path, content), self._written)
+
+    def _written(self, outcome: object) -> None:
+        self._is_writing = False
+        if isinstance(outcome, OSError):
+            log.warning("%s could not be written, which does not affect the data: %s", self._path, outcome)
+        elif isinstance(outcome, Exception):
+            raise outcome
+        if self._next is not None:
+            self.replace(self._next)
