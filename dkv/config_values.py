@@ -273,8 +273,10 @@ class Config:
         if not self.requires_tokens:
             return
         problems = []
-        if is_wildcard(self.raft.host) and self.tls_cert is None and not self.secret:
-            problems.append(f"--raft {self.raft} needs --secret-file or TLS")
+        requires_tls = self.tls_cert is not None and self.plain_peers != "allow"
+        if is_wildcard(self.raft.host) and not requires_tls and not self.secret:
+            tls = "TLS" if self.tls_cert is None else "--plain-peers refuse"
+            problems.append(f"--raft {self.raft} needs --secret-file or {tls}")
         if is_wildcard(self.gossip.host) and not self.gossip_keyring:
             problems.append(f"--gossip {self.gossip} needs --gossip-key")
         if problems:

@@ -132,6 +132,10 @@ class GossipAgent:
         self._yields = yields
         self._agent.set_tags(self._tags())
 
+    def announce_moves(self, count: int | None) -> None:
+        self._moves = count
+        self._agent.set_tags(self._tags())
+
     def members(self) -> list[MemberView]:
         """Return gossip's members in the order of their names, including this node."""
         return self._agent.members()

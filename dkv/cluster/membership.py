@@ -99,11 +99,10 @@ class Membership:
         call: Call,
         remember: Callable[[list[MemberInfo]], None],
         moves: Moves,
-        remember_moves: Callable[[bytes], None],
         record_not_alone: Callable[[], None] | None = None,
         value_bytes_max: int = 0,
     ) -> None:
-        """``remember`` stores the members for the next start, and ``remember_moves`` the encoded ``moves``.
+        """``remember`` stores the members for the next start.
 
         ``record_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the
         first joiner is admitted, and records on disk that the node is no longer alone.
@@ -120,7 +119,6 @@ class Membership:
         self._call = call
         self._remember = remember
         self.moves = moves
-        self._remember_moves = remember_moves
         self._group = replica.group
         self._change = asyncio.Lock()
         self._leaving: list[str] = []
@@ -176,8 +174,8 @@ class Membership:
         A copy that a member has left behind is no member.
         """
         ours = [each for each in self._sightings if each.cluster == self._cluster]
-        if self._directory.is_complete and self.moves.follow(members_in(self._replica.machine.system), ours):
-            self._remember_moves(self.moves.encode())
+        if self._directory.is_complete:
+            self.moves.follow(members_in(self._replica.machine.system), ours)
         alive = []
         for each in ours:
             if not each.is_alive:

@@ -8,14 +8,15 @@ Invariants: a node's count is on disk before it is announced. A peer records a m
 new address, so a refused duplicate cannot lock out its original. From then on the peer follows that member to another
 address only for a higher count. It never dials the copy, which therefore gets neither votes nor entries from it.
 
-A node announces no count if its version is older than 0.17, or if its file is damaged. It is followed anywhere.
+A node that announces no count is followed anywhere. Versions before 0.17 announce none. Nor does a node whose file is
+missing or damaged, until the cluster has accepted it and its peers have told it the count.
 """
 
 from __future__ import annotations
 
 import logging
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -43,77 +44,98 @@ def _crc(moves: Mapping[str, Move]) -> int:
 
 
 class Moves:
-    """The last known move of each member that has moved, this node included. It does no I/O.
+    """The last known move of each member that has moved, and this node's own count. It does no I/O.
 
-    ``own_count`` is the count that this node announces, or None if that is unknown.
+    ``on_change`` is called when the file is to be written anew.
     """
 
-    def __init__(
-        self, me: MemberInfo, hints: Sequence[MemberInfo] = (), stored: Mapping[str, Move] | None = None
-    ) -> None:
-        """``hints`` are the members of the last run. They have this node's former address if it has never moved."""
+    def __init__(self, me: MemberInfo, stored: Mapping[str, Move]) -> None:
+        """Count a move if this node's Raft address differs from the ``stored`` one."""
         self._me = me
-        self._last = dict(stored or {})
-        former = next((each for each in hints if each.identity == me.identity), me)
-        last = self._last.get(me.identity, Move(former.rest, former.raft, 0))
-        count = last.count if last.raft == me.raft else last.count + 1
-        if count:
-            self._last[me.identity] = Move(me.rest, me.raft, count)
-        self.own_count: int | None = count
-        self.is_saved = self._last == (stored or {})
+        self._peers = {identity: move for identity, move in stored.items() if identity != me.identity}
+        self.on_change: Callable[[], None] = lambda: None
+        self.own_count: int | None = None
+        """The count that this node announces, or None while it is unknown."""
+        if (last := stored.get(me.identity)) is not None:
+            self.own_count = last.count_at(me.raft)
+        self.is_saved = self._all() == stored
         """Whether the file is up to date when the node starts."""
 
+    def _all(self) -> dict[str, Move]:
+        if self.own_count is None:
+            return self._peers
+        return self._peers | {self._me.identity: Move(self._me.rest, self._me.raft, self.own_count)}
+
     def last_of(self, identity: str) -> Move | None:
-        return self._last.get(identity)
+        """Return a member's last move, or None if it is not known to have moved."""
+        last = self._all().get(identity)
+        return last if last is not None and last.count else None
 
     def moved_peers(self) -> list[MemberInfo]:
         """Return the other members that have moved, with their last addresses."""
-        peers = {identity: move for identity, move in self._last.items() if identity != self._me.identity}
-        return [MemberInfo(identity, name_in(identity), move.rest, move.raft) for identity, move in peers.items()]
+        return [MemberInfo(node, name_in(node), move.rest, move.raft) for node, move in self._peers.items()]
 
     def is_left_behind(self, seen: Sighting) -> bool:
         """Whether the process that gossip reports runs on a data directory from before its member's last move."""
-        last = self._last.get(seen.member.identity)
+        last = self._peers.get(seen.member.identity)
         return last is not None and last.supersedes(seen.member.raft, seen.moves)
 
-    def follow(self, rows: Iterable[MemberInfo], seen: Iterable[Sighting]) -> bool:
-        """Record the moves that the cluster has accepted, and return whether anything has changed.
+    def follow(self, rows: Iterable[MemberInfo], seen: Iterable[Sighting]) -> None:
+        """Record the moves that the cluster has accepted.
 
         ``rows`` must be up to date. Rows that are replayed after a restart may be from before a recorded move.
         """
-        counts = {each.member: each.moves for each in seen}
-        last = {identity: move for identity, move in self._last.items() if identity == self._me.identity}
+        by_addresses = {each.member: each for each in seen}
+        peers = {}
         for row in rows:
             if row.identity == self._me.identity:
                 continue
-            recorded = self._last.get(row.identity)
-            count = counts.get(row, None if recorded is None else recorded.count)
-            if count:
-                last[row.identity] = Move(row.rest, row.raft, count)
-        has_changed = last != self._last
-        self._last = last
-        return has_changed
+            if count := self._count_of(row, by_addresses.get(row)):
+                peers[row.identity] = Move(row.rest, row.raft, count)
+        if peers != self._peers:
+            self._peers = peers
+            self.on_change()
+
+    def _count_of(self, row: MemberInfo, seen: Sighting | None) -> int:
+        if seen is not None and seen.moves is not None:
+            return seen.moves
+        last = self._peers.get(row.identity)
+        if last is None:
+            return 0
+        has_moved_uncounted = seen is not None and row.raft != last.raft  # Its next count may then be too low.
+        return 0 if has_moved_uncounted else last.count
+
+    def recover_own_count(self, recorded: Iterable[Move]) -> None:
+        """Take the unknown count from the peers' records of this node. Call once the cluster has accepted it."""
+        self.own_count = max((move.count_at(self._me.raft) for move in recorded), default=0)
+        self.on_change()
 
     def encode(self) -> bytes:
-        return msgspec.json.format(msgspec.json.encode(_Stored(self._last, _crc(self._last))), indent=1)
+        moves = self._all()
+        return msgspec.json.format(msgspec.json.encode(_Stored(moves, _crc(moves))), indent=1)
 
 
-def load_moves(directory: Path, me: MemberInfo, hints: Sequence[MemberInfo]) -> Moves:
-    """Read the moves that a data directory has recorded. Without the file, no member is known to have moved."""
+def new_moves(me: MemberInfo) -> Moves:
+    """Return the moves of a node that starts with an empty data directory."""
+    moves = Moves(me, {})
+    moves.own_count = 0
+    moves.is_saved = False
+    return moves
+
+
+def load_moves(directory: Path, me: MemberInfo) -> Moves:
+    """Read the moves that a data directory has recorded. If the file is missing or damaged, none are known."""
     path = directory / MOVES_FILE
     try:
         stored = msgspec.json.decode(path.read_bytes(), type=_Stored)
         if stored.crc != _crc(stored.moves):
             raise ValueError("its checksum is wrong")
     except FileNotFoundError:
-        return Moves(me, hints)
+        return Moves(me, {})
     except (OSError, ValueError) as error:
         log.warning("%s is unreadable, and is written anew. That does not affect the data: %s", path, error)
-        moves = Moves(me, hints)
-        moves.own_count = None
-        moves.is_saved = False
-        return moves
-    return Moves(me, hints, stored.moves)
+        return Moves(me, {})
+    return Moves(me, stored.moves)
 
 
 def save_own_move(directory: Path, moves: Moves, files: Files) -> None:

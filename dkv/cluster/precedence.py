@@ -32,6 +32,10 @@ class Move(msgspec.Struct, frozen=True):
     raft: str
     count: int
 
+    def count_at(self, raft: str) -> int:
+        """Return the member's count if it now runs at ``raft``."""
+        return self.count if raft == self.raft else self.count + 1
+
     def supersedes(self, raft: str, count: int | None) -> bool:
         """Whether a process of that member, at ``raft`` and with its own ``count``, knows nothing of this move."""
         return raft != self.raft and count is not None and count <= self.count

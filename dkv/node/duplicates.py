@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -24,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dkv.cluster.member_queries import Call
-from dkv.cluster.precedence import Listed, Nodes
+from dkv.cluster.precedence import Listed, Move, Nodes
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError
 from dkv.net.handshake import NAME_BYTES_MAX, HandshakeRefused
@@ -76,7 +75,9 @@ class DuplicateCheck:
     ) -> None:
         """``hints`` are the members of the last run, with this node's recorded address. ``moves`` is its own count."""
         self._recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
-        self._peers = deque(each for each in hints if each.identity != me.identity)
+        self.members: Callable[[], Sequence[MemberInfo]] = lambda: hints
+        """Returns the members to ask. Once gossip runs, the node supplies newer addresses here."""
+        self._asked_count = 0
         self._me = me
         self._moves = moves
         self._cluster = cluster
@@ -133,8 +134,10 @@ class DuplicateCheck:
 
     async def _probe_listed(self) -> Original | None:
         """Ask some peers about this node. Probe the address that they list, if it is a third one. They take turns."""
-        asked = list(self._peers)[:ASKED_MAX]
-        self._peers.rotate(-ASKED_MAX)
+        peers = self._peers()
+        first = self._asked_count % max(1, len(peers))
+        asked = [*peers[first:], *peers[:first]][:ASKED_MAX]
+        self._asked_count += ASKED_MAX
         answers = await asyncio.gather(*map(self._listed_by, asked))
         listings = {peer: listed for peer, listed in zip(asked, answers, strict=True) if listed is not None}
         for address in {listed.raft for listed in listings.values()} - {"", self._me.raft, self._recorded}:
@@ -147,6 +150,14 @@ class DuplicateCheck:
             if await self._passes_handshake(peer.raft, peer.identity, PROBE_S):
                 return Original(move.raft, has_answered=False)
         return None
+
+    async def recorded_moves(self) -> list[Move]:
+        """Return this node's last move, as each peer that answers has recorded it."""
+        answers = await asyncio.gather(*map(self._listed_by, self._peers()))
+        return [listed.last_move for listed in answers if listed is not None and listed.last_move is not None]
+
+    def _peers(self) -> list[MemberInfo]:
+        return [each for each in self.members() if each.identity != self._me.identity]
 
     async def _listed_by(self, peer: MemberInfo) -> Listed | None:
         try:

@@ -98,6 +98,8 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
         store = self._store(identity, host, replica, directory)
         host.after_turn.append(store.follow)
+        moves_file = BackgroundFile(self.hints.with_name(MOVES_FILE), host.background, files=storage.files)
+        moves.on_change = lambda: moves_file.replace(moves.encode())
         membership = Membership(
             host,
             replica,
@@ -111,9 +113,6 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             call=self.call,
             remember=HintsFile(self.hints, host.background, files=storage.files).remember,
             moves=moves,
-            remember_moves=BackgroundFile(
-                self.hints.with_name(MOVES_FILE), host.background, files=storage.files
-            ).replace,
             record_not_alone=record_not_alone if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )

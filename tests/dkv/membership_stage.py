@@ -11,7 +11,7 @@ from dkv.cluster.autopilot import Autopilot, Picture
 from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.discovery import MOVES_TAG, tags_of
 from dkv.cluster.membership import Membership
-from dkv.cluster.moves import Moves
+from dkv.cluster.moves import new_moves
 from dkv.directory import JoinRequest, MemberInfo
 from dkv.errors import NotReady
 from dkv.gossip.agent.views import MemberView
@@ -98,7 +98,6 @@ class Cluster:
         self.answers: list[Exception] = []
         self.unready: set[str] = set()
         self.remembered: list[MemberInfo] = []
-        self.remembered_moves: list[bytes] = []
         inside.directory.follow([], complete=False)
         self.membership = self.new_membership(record_not_alone)
         self.looks, look = 0, self.membership.picture
@@ -133,8 +132,7 @@ class Cluster:
             clock=inside.clock,
             call=self.call,
             remember=self.remember,
-            moves=Moves(inside.directory.me),
-            remember_moves=self.remembered_moves.append,
+            moves=new_moves(inside.directory.me),
             record_not_alone=record_not_alone,
         )
 

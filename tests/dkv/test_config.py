@@ -179,6 +179,7 @@ OPEN_PORTS = {**LEAST, "token_file": "token", "advertise": "db1", "raft": "0.0.0
         ({}, "--raft 0.0.0.0:2 needs --secret-file or TLS, and --gossip 0.0.0.0:3 needs --gossip-key"),
         ({"raft": "[::]:2", "gossip": "192.0.2.1:3"}, "token: --raft [::]:2 needs --secret-file or TLS. "),
         ({"tls_cert": "c", "tls_key": "k", "tls_ca": "a"}, "token: --gossip 0.0.0.0:3 needs --gossip-key. "),
+        ({"tls_cert": "c", "tls_key": "k", "tls_ca": "a", "plain_peers": "allow"}, "or --plain-peers refuse, and"),
     ],
 )
 def test_founding_with_tokens_is_refused_while_a_peer_port_is_open_on_all_interfaces(flags, message) -> None:

@@ -235,7 +235,6 @@ def removal_counts_dead_voters() -> bool:
         call=others,
         remember=others,
         moves=others,
-        remember_moves=others,
     )
     with suppress(MembershipRefused):
         asyncio.run(membership.remove("b", stage.time + PATIENCE_S))

@@ -464,10 +464,9 @@ async def test_the_copy_that_a_moved_member_left_behind_is_neither_dialled_nor_a
     cluster.membership.caught_up()
     cluster.gossip.see_moved(moved, 1)
     cluster.membership.on_gossip_change()
-    assert not cluster.remembered_moves, "the cluster has not accepted the move yet"
+    assert cluster.membership.moves.last_of(N3.identity) is None, "the cluster has not accepted the move yet"
     await cluster.join(moved)
     cluster.membership.follow()
-    assert len(cluster.remembered_moves) == 1
     cluster.gossip.see_moved(N3, 0)
     cluster.membership.on_gossip_change()
     assert cluster.links.addresses[N3.identity] == moved.raft

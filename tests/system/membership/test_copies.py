@@ -86,7 +86,7 @@ def test_the_old_host_of_a_moved_node_stays_out_after_a_power_cut(
     shutil.copytree(tmp_path / "n3", tmp_path / "moved")
     (tmp_path / "moved" / "ports.json").unlink()
     moved = start("n3", "--data-dir", str(tmp_path / "moved"))
-    eventually((tmp_path / "n2" / "moves.json").exists, True)
+    eventually(lambda: moved.ready["raft"] in (tmp_path / "n2" / "moves.json").read_text(), True)
     n2.end()
     n1.put("balance", "0")
     n1.end(signal.SIGKILL)
@@ -101,19 +101,48 @@ def test_the_old_host_of_a_moved_node_stays_out_after_a_power_cut(
     assert n2.get("balance") == "0"
 
 
-def test_a_node_moves_back_with_its_directory_and_moves_again_with_a_damaged_count(
-    start: Start, tmp_path: Path
-) -> None:
-    n1, n2 = cluster(start, 2)
-    first_raft = n2.ready["raft"]
-    for step, flags in enumerate([("--raft", "127.0.0.1:0"), ("--raft", first_raft), ("--raft", "127.0.0.1:0")]):
-        former_raft = n2.ready["raft"]
-        n2.end()
-        (tmp_path / "n2" / "ports.json").unlink()
-        if step == 2:
-            (tmp_path / "n2" / "moves.json").write_text("{")
-        n2 = start("n2", *flags, "--join", n1.ready["gossip"])
-        assert n2.ready["raft"] != former_raft
-        n2.put("step", str(step))
-        last_move = {"rest": n2.ready["rest"], "raft": n2.ready["raft"], "count": step + 1} if step < 2 else None
-        eventually(lambda: n1.ask("GET", "/nodes").json["members"][1]["last_move"], last_move)
+def move(start: Start, node: Process, *flags: str) -> Process:
+    """Restart a node at new addresses."""
+    node.end()
+    (node.directory / node.name / "ports.json").unlink()
+    moved = start(node.name, *flags)
+    assert moved.ready["raft"] != node.ready["raft"]
+    return moved
+
+
+def moves_of_n2(node: Process) -> int:
+    last_move = node.ask("GET", "/nodes").json["members"][1]["last_move"]
+    return 0 if last_move is None else last_move["count"]
+
+
+@pytest.mark.parametrize("loss", ["missing", "damaged"])
+def test_a_node_that_has_lost_its_count_recovers_it_and_can_move_again(start: Start, tmp_path: Path, loss: str) -> None:
+    n1, first = cluster(start, 2)
+    join = ("--join", n1.ready["gossip"])
+    n2 = move(start, first, *join)
+    eventually(lambda: moves_of_n2(n1), 1)
+    n2.end()
+    file = tmp_path / "n2" / "moves.json"
+    file.unlink() if loss == "missing" else file.write_text("{")
+    n2 = start("n2", *join)
+    eventually(lambda: moves_of_n2(n2), 1)
+    eventually(lambda: file.exists() and n2.ready["raft"] in file.read_text(), True)
+    n2 = move(start, n2, *join, "--raft", first.ready["raft"])
+    eventually(lambda: moves_of_n2(n1), 2)
+    n2.end()
+    file.unlink()
+    (tmp_path / "n2" / "ports.json").unlink()
+    start("n2", *join).put("colour", "green")
+
+
+def test_a_copy_learns_why_it_is_kept_out_although_its_peers_have_moved_too(start: Start, tmp_path: Path) -> None:
+    n1, old = cluster(start, 2)
+    old.end()
+    shutil.copytree(tmp_path / "n2", tmp_path / "old")
+    (tmp_path / "n2" / "ports.json").unlink()
+    n2 = start("n2", "--join", n1.ready["gossip"])
+    eventually(lambda: n2.ready["raft"] in (tmp_path / "n1" / "moves.json").read_text(), True)
+    n1 = move(start, n1, "--join", n2.ready["gossip"])
+    n2.end()
+    start("n2", "--data-dir", str(tmp_path / "old"), "--join", n1.ready["gossip"], wait=False)
+    eventually(lambda: f"from before n2 moved to {n2.ready['raft']}" in old.output(), True)
