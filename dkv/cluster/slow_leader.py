@@ -171,7 +171,10 @@ class SlowLeader:
                 trips_s = samples.typical(max).round_trips_s
                 round_trip_s = max(round_trip_s, slowness.majority_trip_s(replica.me, replica.voters, trips_s))
         self._resignation_rule.observe(now, is_healthy=bool(followers) and not overdue)
-        peer_bytes_per_s = 0.0 if self._detector.is_tolerated(now) else self._detector.best_peer_bytes_per_s()
+        peer_bytes_per_s = 0.0
+        if not self._detector.is_tolerated(now):
+            trip_s_max = stuck_leader.peer_trip_s_max(round_trip_s)
+            peer_bytes_per_s = self._detector.best_peer_bytes_per_s(self._home.voters, trip_s_max)
         slower_since = self._comparison.slower_since(overdue, round_trip_s, peer_bytes_per_s, now)
         stuck_since = stuck_leader.stuck_since(overdue, now)
         since = slower_since if stuck_since is None else stuck_since

@@ -380,9 +380,14 @@ class SlownessDetector:
             self.avoid(now)
         return found
 
-    def best_peer_bytes_per_s(self) -> float:
-        """Return the highest throughput that a peer has reported lately, of those that can lead."""
-        return max((report.bytes_per_s for _, report in self._reports.values() if report.can_lead), default=0.0)
+    def best_peer_bytes_per_s(self, voters: Collection[NodeId], trip_s_max: float) -> float:
+        """Return the highest recent throughput of the peers that can lead, and reach a majority in ``trip_s_max``."""
+        throughputs = [
+            report.bytes_per_s
+            for node, (_, report) in self._reports.items()
+            if report.can_lead and majority_trip_s(node, voters, report.delays.round_trips_s) < trip_s_max
+        ]
+        return max(throughputs, default=0.0)
 
     def avoid(self, now: float) -> None:
         """Note that this node gives a leadership up, so that the balancer does not give it back for a while."""

@@ -113,6 +113,15 @@ def can_be_replaced(voters: Collection[NodeId], followers: Mapping[NodeId, PeerP
     return is_majority(answering, voters)
 
 
+def peer_trip_s_max(round_trip_s: float) -> float:
+    """Return the longest round trip of a peer whose throughput is compared with that of this node.
+
+    Distance delays pings and writes as a full link does. But it delays the peers too, and a peer that carries more is
+    then only busier. So the peer's round trip must be less than half of this node's, which counts as a full link's.
+    """
+    return max(round_trip_s, OVERDUE_S) / 2
+
+
 class LinkComparison:
     """Measures what this node's busiest link carries, and compares that with a peer's while this node's are full."""
 

@@ -118,6 +118,22 @@ def test_a_leader_whose_writes_are_only_slow_resigns_if_another_leaders_link_is_
     world.run(plot)
 
 
+def test_distant_leaders_do_not_resign_because_another_leader_is_busier():
+    world = slow_world(groups=3)
+
+    async def plot():
+        load(world, 8, 20_000, group=2, pause_s=0)
+        done = [load(world, 4, 10, group=group, pause_s=0.01) for group in (HOME, 3)]
+        links = [link for node in world.voters for link in links_between(node, world.voters)]
+        for trip_s, duration_s in ((0.3, 1), (0.64, 13)):  # A sudden rise would cause elections.
+            world.links.added_delays_s = dict.fromkeys(links, trip_s / 2)
+            await asyncio.sleep(duration_s)
+        assert not resignations(world)
+        assert all(times[-1] > world.clock.time - 2 for times in done)
+
+    world.run(plot)
+
+
 @pytest.mark.parametrize("reason", ["the setting", "a follower is down"])
 def test_a_throttled_leader_stays(reason):
     world = slow_world(on_slow_leader="stay" if reason == "the setting" else "transfer")
