@@ -523,6 +523,8 @@ class NodeOperations:
         leader = self.leader()
         if leader is None:
             raise NoLeader("The leadership was transferred, and the new leader is not known yet.", retry_after_s=1.0)
+        if target is not None and leader.id != target:
+            raise components.store.not_leader()  # An election came first. The client repeats the request at its winner.
         return leader
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:

@@ -226,7 +226,10 @@ class Reconciler:
         await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
 
     async def _hand_over(self, request: HandOver, deadline: float) -> None:
-        await self._host.transfer(self._routing.led(request.group).id, request.target, deadline, drains=request.drains)
+        local = self._routing.led(request.group)
+        await self._host.transfer(local.id, request.target, deadline, drains=request.drains)
+        if request.drains and local.replica.leader != request.target:
+            raise local.store.not_leader()  # An election came first. The sender repeats the request at its winner.
 
     async def _report(self, request: Report, deadline: float) -> NodeReport:
         led = {

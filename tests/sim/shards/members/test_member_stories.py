@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from dkv.errors import DkvError, MembershipRefused
+from dkv.directory import name_in
+from dkv.errors import DkvError, MembershipRefused, NotLeader
+from dkv.placement.orders import MoveOrder
 from dkv.slots import HOME
 from tests.sim.shards.members.steps import (
     N1,
@@ -232,6 +234,41 @@ def test_a_transfer_without_a_target_avoids_a_voter_that_has_just_frozen(frozen)
         await world.commands.transfer(None)
         assert world.leader(HOME).me not in (N1, frozen)
         world.processes[frozen].loop.resume()
+
+    world.run(plot)
+
+
+def start_election_instead_of_transfer(world, group, winner):
+    """Let ``winner`` get the next transfer of the group's present leader, as if it had won an election meanwhile."""
+    library = world.replicas(group)[world.leader(group).me]._library
+    transfer = library.transfer
+    library.transfer = lambda target: transfer(winner)
+
+
+def test_a_transfer_that_another_node_wins_is_redirected_to_the_winner():
+    world = world_of(3)
+
+    async def plot():
+        start_election_instead_of_transfer(world, HOME, N3)
+        with pytest.raises(NotLeader) as refusal:
+            await world.commands.transfer(N2)
+        assert refusal.value.leader.id == "n3"
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("group", [HOME, 2])
+def test_a_transfer_of_a_group_that_another_node_wins_goes_on_until_the_target_leads(group):
+    world = world_of(3, 2)
+
+    async def plot():
+        await world.operator.configure(balance=False)
+        target, winner = sorted(world.voters - {world.leader(group).me})
+        start_election_instead_of_transfer(world, group, winner)
+        order = MoveOrder(group, leader=name_in(target))
+        await world.call(N1, lambda at, deadline: at.operations.place(order, deadline), 5)
+        assert world.leader(group).me == target
+        assert winner in world.truth.groups[group].leaders.values()
 
     world.run(plot)
 
