@@ -1,9 +1,10 @@
 """Decides which members the leader promotes or removes by itself, like Consul's autopilot. It does no I/O.
 
-A node in the directory (the replicated member list) is *promoted* (gets a vote) once gossip has seen it alive for a
-while without a break. A node that left is *removed* at once, and one that failed after a long time. With an intended
-cluster size, a failed member is removed soon if it is *surplus*, and otherwise never. A removal that would cost the
-quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has free space.
+A node in the directory (the replicated member list) is *promoted* (gets a vote) once its Raft link has been up, or
+gossip has seen it alive, for a while without a break. Either is enough, since gossip may be split while Raft works. A
+node that left is *removed* at once, and one that failed after a long time. With an intended cluster size, a failed
+member is removed soon if it is *surplus*, and otherwise never. A removal that would cost the quorum is reported
+instead. A leader whose disk is nearly full hands the leadership to a voter that has free space.
 ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
 While a failed voter and its replacement both vote, the cluster can lose no further node. So a surplus voter that has
@@ -110,8 +111,8 @@ class Evaluation(NamedTuple):
 class Autopilot:
     """Chooses the next promotion or removal. A node creates a new instance each time it becomes the leader.
 
-    The instance remembers which changes have failed, and what it has reported. ``absences`` may be inherited from
-    earlier leaders.
+    The instance remembers since when each link is up, which changes have failed, and what it has reported.
+    ``absences`` may be inherited from earlier leaders.
     """
 
     def __init__(
@@ -125,6 +126,7 @@ class Autopilot:
         self._stabilization_s = stabilization_s
         self._remove_failed_after_s = remove_failed_after_s
         self._absences = absences or Absences()
+        self._linked_since: dict[NodeId, float] = {}
         self._attempts: dict[NodeId, int] = {}
         self._reported: dict[NodeId, Kind] = {}
 
@@ -135,6 +137,7 @@ class Autopilot:
         """
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
         self._update_missing(picture, seen, now)
+        self._linked_since = {node: self._linked_since.get(node, now) for node in picture.linked}
         due = {decision.member: decision for decision in self._due(picture, seen, now)}
         for past in (self._attempts, self._reported):
             for member in past.keys() - due.keys():
@@ -167,16 +170,24 @@ class Autopilot:
         for node in sorted({*left} & {*picture.members} - {picture.me}):
             yield _removal(node, "it left", picture)
         for node in sorted({*picture.members} - {*picture.voters} - {*left}):
-            each = seen.get(node)
-            stable = each is not None and each.is_alive and now - each.since >= self._stabilization_s
-            if stable and node in picture.linked:
-                why = f"gossip has had it alive for {self._stabilization_s:g} s without a break, and it can be reached"
+            if why := self._reason_to_promote(node, seen.get(node), now):
                 yield Decision(Kind.PROMOTE, node, why)
         for node, missing_s in self._absences.durations_s(now).items():
             if node in left or node in picture.awaited:
                 continue
             if (decision := self._about_missing(node, missing_s, picture)) is not None:
                 yield decision
+
+    def _reason_to_promote(self, node: NodeId, sighting: Sighting | None, now: float) -> str | None:
+        stable_s = self._stabilization_s
+        is_leaving = sighting is not None and sighting.status is Status.LEAVING
+        if is_leaving or node not in self._linked_since:
+            return None
+        if sighting is not None and sighting.is_alive and now - sighting.since >= stable_s:
+            return f"gossip has had it alive for {stable_s:g} s without a break, and it can be reached"
+        if now - self._linked_since[node] >= stable_s:
+            return f"its Raft link has been up for {stable_s:g} s without a break"
+        return None
 
     def _about_missing(self, node: NodeId, missing_s: float, picture: Picture) -> Decision | None:
         if self._size is not None and not picture.groups:

@@ -79,6 +79,30 @@ def test_promotion(sighting: Sighting | None, linked: bool, promoted: bool) -> N
     assert change(now) == ((Kind.PROMOTE, D) if promoted else None)
 
 
+@pytest.mark.parametrize(
+    ("sighting", "down_at_s", "promoted_at_s"),
+    [
+        pytest.param(None, None, 2, id="unknown to gossip"),
+        pytest.param(seen(D, Status.FAILED), None, 2, id="failed in gossip"),
+        pytest.param(seen(D, Status.FAILED), 1, 4, id="the link has a break"),
+        pytest.param(seen(D, Status.LEAVING), None, None, id="leaving"),
+        pytest.param(seen(D, Status.LEFT), None, None, id="left"),
+    ],
+)
+def test_a_member_with_a_stable_link_is_promoted_unless_it_leaves(
+    sighting: Sighting | None, down_at_s: int | None, promoted_at_s: int | None
+) -> None:
+    autopilot = Autopilot(STABLE_S, DAY_S)
+    gossip = [seen(A), seen(B), seen(C), *([sighting] if sighting else [])]
+
+    def is_promoted(at_s: int) -> bool:
+        now = picture((A, B, C, D), (A, B, C), gossip, dead=(D,) if at_s == down_at_s else ())
+        decision = autopilot.evaluate(now, NOW + at_s).change
+        return decision is not None and decision.kind is Kind.PROMOTE
+
+    assert next(filter(is_promoted, range(10)), None) == promoted_at_s
+
+
 def test_who_is_not_in_the_directory_is_left_alone() -> None:
     assert evaluate(picture(sightings=[seen(A), seen(B), seen(C), seen(D), seen(E, Status.LEFT)])) == Evaluation(
         None, ()
@@ -231,6 +255,7 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
     stable_s, gone_s = 5.0, 60.0
     autopilot, now = Autopilot(stable_s, gone_s), 100.0
     unseen_since: dict[str, float] = {}
+    linked_since: dict[str, float] = {}
     for world, pause_s, fails in steps:
         now += pause_s
         decided, news = autopilot.evaluate(world, now)
@@ -238,6 +263,7 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
         alive = {node for node, each in ours.items() if each.status in (Status.ALIVE, Status.LEAVING)}
         signs = alive | {*world.live} | {*world.linked}
         unseen_since = {node: unseen_since.get(node, now) for node in set(world.members) - signs}
+        linked_since = {node: linked_since.get(node, now) for node in world.linked}
         assert all(decision.reason for decision in news), "no decision without its reason"
         assert {decision.member for decision in news} <= {*world.members} - {world.me}
         assert sum(decision.kind is not Kind.KEEP for decision in news) <= 1, "one change at a time"
@@ -246,9 +272,11 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
         assert decided.member in world.members, "never another cluster's, nor another incarnation"
         assert decided.member != world.me
         if decided.kind is Kind.PROMOTE:
-            sighting = ours[decided.member]
-            assert sighting.status is Status.ALIVE
-            assert now - sighting.since >= stable_s, "who comes and goes is never promoted"
+            sighting = ours.get(decided.member)
+            assert sighting is None or sighting.status not in (Status.LEAVING, Status.LEFT)
+            alive_since = sighting.since if sighting is not None and sighting.is_alive else now
+            since = min(alive_since, linked_since[decided.member])
+            assert now - since >= stable_s, "who comes and goes is never promoted"
             assert decided.member in world.linked
             assert decided.member not in world.voters
         else:

@@ -40,13 +40,14 @@ class Agent:
 
 
 class Gossip:
-    """``left`` has the nodes that have announced their exit."""
+    """``left`` has the nodes that have announced their exit. Those ``with_other_key`` hear only each other."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._agents: dict[NodeId, Agent] = {}
         self._facts: object = None
         self.left: set[NodeId] = set()
+        self.with_other_key: set[NodeId] = set()
         world.clock.after(0, self._spread)
 
     def start(self, node: NodeId, loop: Loop) -> Agent:
@@ -57,7 +58,7 @@ class Gossip:
     def _spread(self) -> None:
         self._world.clock.after(INTERVAL_S, self._spread)
         running = {node: agent for node, agent in self._agents.items() if agent.loop.is_running()}
-        facts = (running, set(self._world.links.cut))
+        facts = (running, set(self._world.links.cut), set(self.with_other_key))
         if facts == self._facts:
             return
         self._facts = facts
@@ -68,7 +69,8 @@ class Gossip:
                 is_heard = node in running and any(
                     are_connected(me, via) and are_connected(via, node) for via in running
                 )
-                self._update(agent, node, is_heard)
+                has_same_key = (me in self.with_other_key) == (node in self.with_other_key)
+                self._update(agent, node, is_heard and has_same_key)
             if agent.views != before:
                 agent.loop.call_soon(agent.on_change)
 

@@ -73,6 +73,41 @@ def test_a_demoted_node_votes_again_and_never_counts_as_removed():
     world.run(plot)
 
 
+@pytest.mark.parametrize("changes_leader", [False, True])
+def test_a_demoted_node_votes_again_while_gossip_is_split(changes_leader):
+    world = world_of(4, cluster_size=3)
+
+    async def plot():
+        await kill(world, N4)
+        await world.within(5, lambda: N4 not in world.voters, "n4 keeps its vote")
+        world.gossip.with_other_key.add(N4)
+        if changes_leader:
+            await world.commands.transfer(N2)
+        await world.majority.heal([N4])
+        await wait_ready(world, N4, 5)
+        await asyncio.sleep(15)
+        assert world.voters == {N1, N2, N3, N4}
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("command", ["leave", "remove"])
+def test_a_node_that_goes_while_gossip_is_split_gets_no_vote_from_the_next_leader(command):
+    world = world_of(4, cluster_size=3)
+
+    async def plot():
+        world.gossip.with_other_key.add(N4)
+        world.exit = lambda process: None  # The process stays, and answers whoever dials it.
+        await getattr(world.commands, command)(N4)
+        await world.commands.transfer(N2)
+        for _ in range(100):
+            await asyncio.sleep(0.1)
+            assert N4 not in world.voters
+        assert not is_member(world, N4)
+
+    world.run(plot)
+
+
 def test_a_sharded_cluster_demotes_no_node():
     world = world_of(3, 3, cluster_size=3)
 
