@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -11,7 +12,7 @@ import msgspec
 
 import dkv
 from dkv.directory import MemberInfo, load_hints
-from dkv.errors import FatalError, NotReady
+from dkv.errors import DkvError, FatalError, NotReady
 from dkv.node.join import REMOVED, Joiner
 from dkv.node.status import NodeOperations
 from tests.sim.shards.process import HINTS, Process, member_of
@@ -25,6 +26,7 @@ EXIT_S = 0.05
 
 class MemberProcess(Process):
     world: MembersWorld
+    is_stopping = False
 
     async def _start(self) -> None:
         has_just_joined = not self.storage.groups and self.me not in self.world.founders
@@ -37,6 +39,15 @@ class MemberProcess(Process):
         joiner = Joiner(member_of(self.me), (), self.gossip, self.call, self.loop)
         self.spawn(joiner.maintain_membership(self.components, asyncio.Event(), self._stop_for_good))
         self.spawn(self.components.pilot.run())
+
+    async def begin_stop(self) -> None:
+        """Do what a node does at SIGTERM before it closes its ports."""
+        self.is_stopping = True
+        self.components.slow_leader.is_stopping = True
+        await self.sharding.reconciler.resign(self.loop.now() + 2)
+        if self.home.is_leader:
+            with suppress(DkvError):
+                await self.components.membership.hand_over(None, self.loop.now() + 2)
 
     def _hints(self) -> list[MemberInfo]:
         saved = self.storage.files.contents().get(HINTS.name, b"")
@@ -75,7 +86,7 @@ class MemberProcess(Process):
 
     async def _check_readiness(self, deadline: float) -> None:
         checks = await self.operations.readiness(deadline)
-        if self.components.membership.is_leaving:
+        if self.is_stopping or self.components.membership.is_leaving:
             checks["running"] = "this node is shutting down"
         if set(checks.values()) != {"ok"}:
             error = NotReady(f"This node does not serve now: {checks}.")

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from dkv.errors import DkvError
 from dkv.raft.contracts import NodeId
 from dkv.slots import HOME
-from tests.sim.shards.process import Process
 from tests.sim.shards.storage import DiskFault
 from tests.sim.truth import Violation
 
@@ -78,14 +77,7 @@ async def wait_ready(world: MembersWorld, node: NodeId, limit_s: float = READY_S
 async def _stop(world: MembersWorld, node: NodeId, is_graceful: bool) -> None:
     if is_graceful:
         with suppress(DkvError):
-            await world.call(node, _hand_over, 2.0)
+            await world.call(node, lambda at, deadline: at.begin_stop(), 2.0)
     world.destroy(node)
     if not world.majority.is_among(world.present()):
         raise Violation(f"a rolling replacement costs the majority when {node} stops")
-
-
-async def _hand_over(at: Process, deadline: float) -> None:
-    """What a node does at SIGTERM."""
-    await at.sharding.reconciler.resign(deadline)
-    if at.home.is_leader:
-        await at.components.membership.hand_over(None, deadline)

@@ -1,0 +1,188 @@
+"""Which node leads next: each trigger of a leadership transfer, against each way in which a follower can be poor.
+
+Each row has a *favourite*: the follower that gets the leadership if all are healthy. The other columns make that node
+poor. A resignation has no row, since a free election follows it.
+"""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from dkv.directory import name_in
+from dkv.errors import DkvError
+from dkv.placement import flapping
+from dkv.placement.orders import MoveOrder
+from dkv.slots import HOME
+from tests.sim.shards.members.slow_links import SlowLinksWorld
+from tests.sim.shards.members.steps import N1, N2, N3, N4, N5, links_between, world_of
+from tests.sim.shards.storage import DiskFault
+
+pytestmark = [pytest.mark.plain, pytest.mark.slow]
+
+
+class Cell:
+    """Five nodes, in which a trigger is to move the leadership of ``group`` away from ``leader``."""
+
+    def __init__(self, world, group, favourite, condition):
+        self.world = world
+        self.group = group
+        self.leader = world.leader(group).me
+        self.favourite = favourite
+        self.poor = {favourite}
+        self.peer = next(node for node in (N4, N3, N2) if node not in (self.leader, favourite))
+        """The other end of the cut links."""
+        self._condition = condition
+        self.first_term = max(world.truth.groups[group].leaders)
+
+    async def impair_favourite(self):
+        process = self.world.processes[self.favourite]
+        if self._condition == "stopping":
+            await self.stop(self.favourite)
+        elif self._condition == "low disk":
+            process.storage.fault = DiskFault.NEARLY_FULL
+        elif self._condition == "cut link":
+            self.poor.add(self.peer)
+            self.world.links.sever(links_between(self.favourite, [self.peer]))
+        elif self._condition == "slow":
+            process.host.flush_times.recent_s = lambda now: [0.1]
+        await asyncio.sleep(9 if self._condition == "cut link" else 3)
+
+    async def stop(self, node):
+        await self.world.call(node, lambda at, deadline: at.begin_stop(), 5)
+
+    async def order(self, **move):
+        order = MoveOrder(self.group, **move)
+        await self.world.call(N1, lambda at, deadline: at.operations.place(order, deadline), 30)
+
+    def result(self):
+        leaders = self.world.truth.groups[self.group].leaders
+        successors = [node for term, node in sorted(leaders.items()) if term > self.first_term]
+        if not successors:
+            return STAYS
+        return TAKEN if successors[0] in self.poor else OTHER
+
+
+# ---- the triggers
+
+
+async def transfer(cell):
+    await cell.impair_favourite()
+    await cell.world.commands.transfer(None)
+
+
+async def transfer_by_name(cell):
+    await cell.impair_favourite()
+    await cell.world.commands.transfer(cell.favourite)
+
+
+async def shards_transfer(cell):
+    await cell.impair_favourite()
+    await cell.order(leader=name_in(cell.favourite))
+
+
+async def sigterm(cell):
+    await cell.impair_favourite()
+    await cell.stop(cell.leader)
+
+
+async def leave(cell):
+    await cell.impair_favourite()
+    await cell.world.commands.leave(cell.leader)
+
+
+async def low_disk(cell):
+    await cell.impair_favourite()
+    cell.world.processes[cell.leader].storage.fault = DiskFault.NEARLY_FULL
+
+
+async def cut_link(cell):
+    await cell.impair_favourite()
+    cell.world.links.sever(links_between(cell.leader, [cell.peer]))
+
+
+async def slow_leader(cell):
+    await cell.impair_favourite()
+    cell.world.processes[cell.leader].host.flush_times.recent_s = lambda now: [0.9]
+
+
+async def balancing(cell):
+    """n1 leads both groups."""
+    await cell.world.operator.configure(balance=False)
+    await cell.order(leader="n1")
+    cell.first_term += 1
+    await cell.impair_favourite()
+    await cell.world.operator.configure(balance=True)
+
+
+async def replica_moves(cell):
+    """The favourite gets the leader's replica. It turns poor after the order, which would otherwise be refused."""
+    host = cell.world.processes[cell.leader].host
+    add_voter = host.add_voter
+
+    async def add_voter_and_impair(group, node, deadline):
+        await add_voter(group, node, deadline)
+        await cell.impair_favourite()
+
+    host.add_voter = add_voter_and_impair
+    await cell.world.operator.configure(balance=False)
+    await cell.order(source=name_in(cell.leader), target=name_in(cell.favourite))
+
+
+# ---- the table
+
+TAKEN, OTHER, STAYS = "a poor node or the favourite takes over", "another node takes over", "the leader stays"
+CONDITIONS = ("healthy", "stopping", "low disk", "cut link", "slow")
+LAYOUTS = {"unsharded": (1, HOME), "group 1": (2, HOME), "group 2": (2, 2)}
+"""The number of groups, and the group whose leadership moves."""
+
+TABLE = [
+    # trigger, layout, favourite, and the result for each of the CONDITIONS
+    (transfer, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (transfer, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (transfer_by_name, "unsharded", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
+    (transfer_by_name, "group 1", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
+    (shards_transfer, "group 2", N2, (TAKEN, STAYS, STAYS, TAKEN, TAKEN)),
+    (sigterm, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (sigterm, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (sigterm, "group 2", N4, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
+    (leave, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (leave, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (leave, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (low_disk, "unsharded", N2, (TAKEN, OTHER, OTHER, TAKEN, TAKEN)),
+    (low_disk, "group 1", N2, (TAKEN, OTHER, OTHER, TAKEN, TAKEN)),
+    (low_disk, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (cut_link, "unsharded", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (cut_link, "group 1", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (cut_link, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (slow_leader, "unsharded", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (slow_leader, "group 1", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (slow_leader, "group 2", N1, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (balancing, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (replica_moves, "group 2", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
+]
+
+
+@pytest.mark.parametrize(
+    ("trigger", "layout", "favourite", "condition", "expected"),
+    [
+        pytest.param(trigger, layout, favourite, condition, result, id=f"{trigger.__name__}-{layout}-{condition}")
+        for trigger, layout, favourite, results in TABLE
+        for condition, result in zip(CONDITIONS, results, strict=True)
+    ],
+)
+def test_who_takes_the_leadership_over(trigger, layout, favourite, condition, expected):
+    groups, group = LAYOUTS[layout]
+    world = world_of(5, groups, new_world=SlowLinksWorld, replicas=4 if trigger is replica_moves else 5)
+
+    async def plot():
+        flapping.HOLD_S = 30.0  # The world restores it.
+        cell = Cell(world, group, favourite, condition)
+        with suppress(DkvError):
+            await trigger(cell)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(12):
+                await world.until(lambda: cell.result() != STAYS, 0.1)
+        assert cell.result() == expected
+
+    world.run(plot)
