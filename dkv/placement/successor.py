@@ -1,0 +1,45 @@
+"""The rule that chooses a leader's successor, whatever the reason for the transfer. It does no I/O.
+
+The rule only ranks, so a leader that must go finds a successor even if all followers are poor. A caller that would
+rather keep the leadership than give it to some node leaves that node out of the candidates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+
+class Candidate(NamedTuple):
+    """What is known of a follower, the most important fact first. An unknown fact keeps its favourable default.
+
+    ``has_answered``: it has answered just now. A node that has frozen still counts as caught up for a second.
+    ``is_staying``: it is neither stopping nor leaving the cluster.
+    ``cut_links``: the number of running nodes with which it cannot exchange messages.
+    ``is_steady``: it has lately been neither slow nor flapping.
+    """
+
+    node: str
+    has_answered: bool = True
+    is_staying: bool = True
+    is_caught_up: bool = True
+    has_disk_space: bool = True
+    cut_links: int = 0
+    is_steady: bool = True
+
+
+def best_successor(candidates: Iterable[Candidate]) -> str | None:
+    """Return the best candidate, or None if there is none. Among equals the first wins, so pass the preferred first."""
+    best = max(candidates, key=_merit, default=None)
+    return None if best is None else best.node
+
+
+def _merit(candidate: Candidate) -> tuple[int, ...]:
+    return (
+        candidate.has_answered,
+        candidate.is_staying,
+        candidate.is_caught_up,
+        candidate.has_disk_space,
+        -candidate.cut_links,
+        candidate.is_steady,
+    )
