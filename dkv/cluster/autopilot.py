@@ -4,8 +4,7 @@ A node in the directory (the replicated member list) is *promoted* (gets a vote)
 gossip has seen it alive, for a while without a break. Either is enough, since gossip may be split while Raft works. A
 node that left is *removed* at once, and one that failed after a long time. With an intended cluster size, a failed
 member is removed soon if it is *surplus*, and otherwise never. A removal that would cost the quorum is reported
-instead. A leader whose disk is nearly full hands the leadership to a voter that has free space.
-``autopilot_runner.AutopilotRunner`` carries the decisions out.
+instead. ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
 While a failed voter and its replacement both vote, the cluster can lose no further node. So a surplus voter that has
 failed is *demoted* at once: it loses its vote, but stays a member, and is promoted again if it returns. A sharded
@@ -19,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,22 +30,12 @@ from dkv.placement.table import Placement
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.election import is_majority
 
-LOW_DISK_S: Final = 1.0
-"""How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
-
-TENURE_S: Final = 5.0
-"""The minimum time that a node leads before it hands over because of its disk. Without it, the leadership would pass
-round and round when all disks are filling up.
-"""
-
-ASK_AGAIN_S: Final = 5.0
-"""The pause before the next attempt to hand over, after no other voter had free space or the transfer failed."""
-
 
 class Kind(StrEnum):
     """What the autopilot has decided.
 
-    ``TRANSFER`` hands the leadership over. ``KEEP`` reports a removal or a transfer that is due but not possible now.
+    ``TRANSFER`` comes from ``dkv.leadership.low_disk``. ``KEEP`` reports a removal or a transfer that is due but not
+    possible now.
     """
 
     PROMOTE = "promote"
@@ -238,27 +227,6 @@ def _has_live_majority(placement: Placement, live: Collection[NodeId]) -> bool:
 def _removal(node: NodeId, why: str, picture: Picture, kind: Kind = Kind.REMOVE) -> Decision:
     refusal = refusal_to_remove(node, picture.voters, picture.live) if node in picture.voters else None
     return Decision(kind, node, why) if refusal is None else Decision(Kind.KEEP, node, f"{why}, but: {refusal}")
-
-
-class Tenure:
-    """Decides when a leader whose disk is nearly full should seek a successor. Created anew for each term led."""
-
-    def __init__(self, now: float) -> None:
-        self._may_end_at = now + TENURE_S
-        self.was_told = False
-        """Whether the lack of a successor has been logged. It is logged only once."""
-        self._low_disk_since: float | None = None
-
-    def is_over(self, now: float, *, has_room: bool) -> bool:
-        """Whether to seek a successor now. After True, the next True comes ``ASK_AGAIN_S`` later at the earliest."""
-        if has_room:
-            self._low_disk_since = None
-            return False
-        self._low_disk_since = now if self._low_disk_since is None else self._low_disk_since
-        if now < max(self._may_end_at, self._low_disk_since + LOW_DISK_S):
-            return False
-        self._may_end_at = now + ASK_AGAIN_S
-        return True
 
 
 def refusal_to_remove(leaver: NodeId, voters: Sequence[NodeId], live: Collection[NodeId]) -> str | None:

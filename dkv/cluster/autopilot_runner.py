@@ -1,4 +1,4 @@
-"""Runs the autopilot, by which the leader promotes and removes members, and steps down if its disk is nearly full.
+"""Runs the autopilot, by which the leader promotes and removes members.
 
 The module ``autopilot`` makes the decisions, and ``Membership`` carries out the changes of members.
 """
@@ -13,15 +13,12 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from dkv.cluster.autopilot import Autopilot, Decision, Kind, Tenure
-from dkv.cluster.member_queries import Call
+from dkv.cluster.autopilot import Autopilot, Decision, Kind
 from dkv.cluster.membership import Membership
-from dkv.directory import Directory, name_in
+from dkv.directory import name_in
 from dkv.errors import DkvError
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId
-from dkv.raft.host import Host
-from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.clock import Clock
 
 if TYPE_CHECKING:
@@ -35,68 +32,18 @@ third of the shortest stabilization time.
 """
 
 IDLE_INTERVAL_S: Final = 0.5
-"""The interval otherwise, unless there is news of the members, and the interval at which the leader checks its disk."""
+"""The interval otherwise, unless there is news of the members."""
 
 PROMOTE_S: Final = 600.0
 """The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
 on a member that makes no progress.
 """
 
-TRANSFER_S: Final = 2.0
-"""The timeout for the other voters to say whether they are ready, and again for one of them to take over."""
-
 REMOVE_S: Final = 10.0
 """The timeout for a removal (two log entries), and for raising the cluster's feature level (one log entry)."""
 
 DECISIONS_MAX: Final = 32
 """How many decisions are kept for ``GET /nodes``. The log has all of them."""
-
-
-class Succession:
-    """Finds a voter that is ready to lead in this node's place, and hands the leadership to it."""
-
-    def __init__(
-        self, host: Host, replica: Replica[KeyValue], directory: Directory, call: Call, *, clock: Clock
-    ) -> None:
-        """``call`` sends a request to another node's REST API."""
-        self._host = host
-        self._replica = replica
-        self._directory = directory
-        self._call = call
-        self._clock = clock
-
-    @property
-    def trouble(self) -> str | None:
-        """Why this node's disk refuses writes, or None if it does not."""
-        room = self._host.space.room()
-        return None if room is Room.ALL else f"its {REFUSALS[room]}"
-
-    async def hand_over(self) -> NodeId | None:
-        """Transfer the leadership to the ready voter with the highest match index, and return that voter.
-
-        Returns None if no other voter is ready. Raises ``DkvError``.
-        """
-        deadline = self._clock.now() + TRANSFER_S
-        status = self._replica.status()
-        others = [node for node in status.voters if node != status.me]
-        ready = await asyncio.gather(*(self._is_ready(node, deadline) for node in others))
-        able = [node for node, is_ready in zip(others, ready, strict=True) if is_ready]
-        if not able:
-            return None
-        successor = max(able, key=lambda node: status.peers[node].match_index if node in status.peers else 0)
-        await self._host.transfer(self._replica.group, successor, self._clock.now() + TRANSFER_S)
-        return successor
-
-    async def _is_ready(self, node: NodeId, deadline: float) -> bool:
-        """Return whether the node's ``/readyz`` succeeds. In every version of dkv, that includes a disk check."""
-        member = self._directory.find(node)
-        if member is None:
-            return False
-        try:
-            await self._call(member.rest, "GET", "/readyz", None, deadline)
-        except DkvError:
-            return False
-        return True
 
 
 class AutopilotRunner:
@@ -110,7 +57,6 @@ class AutopilotRunner:
     def __init__(
         self,
         membership: Membership,
-        succession: Succession,
         replica: Replica[KeyValue],
         new_autopilot: Callable[[], Autopilot],
         *,
@@ -119,7 +65,6 @@ class AutopilotRunner:
     ) -> None:
         """``new_autopilot`` is called each time that this node becomes the leader."""
         self._membership = membership
-        self._succession = succession
         self._replica = replica
         self._new_autopilot = new_autopilot
         self._clock = clock
@@ -133,7 +78,7 @@ class AutopilotRunner:
         if self._replica.is_leader:
             self._leads.set()
 
-    async def _until_leader(self) -> None:
+    async def until_leader(self) -> None:
         """Sleep until this node leads.
 
         A follower does not poll, because on an idle node each wake-up costs more than the check itself.
@@ -146,44 +91,17 @@ class AutopilotRunner:
         return list(self._decisions)
 
     async def run(self) -> None:
-        # The disk has its own loop, because a removal may block the other one while replicas move.
         try:
-            await asyncio.gather(self._poll_members(), self._poll_disk())
+            await self._poll_members()
         finally:
             for promotion in self._promotions.values():
                 promotion.cancel()
-
-    async def _poll_disk(self) -> None:
-        tenure: Tenure | None = None
-        while True:
-            if not self._replica.is_leader:
-                tenure = None
-                await self._until_leader()
-            else:
-                tenure = tenure or Tenure(self._clock.now())
-                trouble = self._succession.trouble
-                if tenure.is_over(self._clock.now(), has_room=trouble is None):
-                    await self._resign(tenure, f"{trouble}")
-            await asyncio.sleep(IDLE_INTERVAL_S)
-
-    async def _resign(self, tenure: Tenure, why: str) -> None:
-        me = self._replica.me
-        try:
-            successor = await self._succession.hand_over()
-        except DkvError as error:
-            log.info("leadership transfer failed: %s", error)
-            return
-        if successor is not None:
-            self._record_decision(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
-        elif not tenure.was_told:
-            tenure.was_told = True
-            self._record_decision(Decision(Kind.KEEP, me, f"{why}; but no other voter is ready to lead"))
 
     async def _poll_members(self) -> None:
         while True:
             if not self._replica.is_leader:
                 self._autopilot = None
-                await self._until_leader()
+                await self.until_leader()
                 continue
             self._membership.has_news.clear()
             pause_s = POLL_INTERVAL_S
@@ -203,7 +121,7 @@ class AutopilotRunner:
         picture = self._membership.picture()
         evaluation = autopilot.evaluate(picture, self._clock.now(), self._promotions)
         for decision in evaluation.news:
-            self._record_decision(decision)
+            self.record(decision)
         change = evaluation.change
         if change is None:
             return IDLE_INTERVAL_S if {*picture.members} <= {*picture.voters} else POLL_INTERVAL_S
@@ -234,7 +152,8 @@ class AutopilotRunner:
             log.info("%s of %s failed: %s", change.kind, change.member, error)
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _record_decision(self, decision: Decision) -> None:
+    def record(self, decision: Decision) -> None:
+        """Log a decision, and keep it for ``decisions``."""
         at = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         name = name_in(decision.member)
         self._decisions.append({"at": at, "member": name, "decision": decision.kind, "reason": decision.reason})

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from dkv.cluster.precedence import Nodes
-from dkv.errors import DkvError, NotReady
+from dkv.errors import DkvError, NotReady, ShuttingDown
 
 Call = Callable[[str, str, str, Any, float], Awaitable[Any]]
 """``call(rest, method, path, body, deadline)`` sends a request to another node's REST API. It raises ``DkvError``."""
@@ -28,15 +28,20 @@ async def current_nodes(call: Call, rest: str, deadline: float) -> Nodes:
     return msgspec.convert(await call(rest, "GET", "/nodes", None, deadline), Nodes)
 
 
-async def is_stopping(call: Call, rest: str, deadline: float) -> bool | None:
-    """Return whether the node says that it is leaving or shutting down, or None if it does not answer."""
+async def failed_checks(call: Call, rest: str, deadline: float) -> list[str] | None:
+    """Return the checks of ``/readyz`` that the node fails, or None if it does not answer.
+
+    It fails "running" while it is leaving or shutting down, and "disk" while its disk is nearly full.
+    """
     try:
         await call(rest, "GET", "/readyz", None, deadline)
+    except ShuttingDown:
+        return ["running"]
     except NotReady as error:
-        return "running" in _checks_in(error)
+        return [name for name, result in _checks_in(error).items() if result != "ok"] or ["started"]
     except DkvError:
         return None
-    return False
+    return []
 
 
 def _checks_in(error: DkvError) -> Mapping[str, str]:

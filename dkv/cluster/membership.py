@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Protocol
 from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import is_origin_of, origin_of, replaces
-from dkv.cluster.member_queries import Call, is_stopping
+from dkv.cluster.member_queries import Call
 from dkv.cluster.moves import Moves
 from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
@@ -59,9 +59,6 @@ LIVE_S = 2.0
 
 LINKS_CHECK_S = 1.0
 """How often a node checks whether it still needs its links to nodes that it does not list as members."""
-
-ASK_SUCCESSORS_S = 0.3
-"""How long a leader waits for the voters to say whether they are leaving. A healthy node takes one round trip."""
 
 RETRY_S = 0.05
 """The pause before retrying an operation that another change or an election has blocked."""
@@ -143,6 +140,8 @@ class Membership:
         """Moves a member's replicas of the other Raft groups to other nodes. Called before it loses its vote here."""
         self.groups: Callable[[], Mapping[GroupId, Placement]] = dict
         """Returns the nodes of each Raft group, as the placement table has them."""
+        self.transfer_leadership: Callable[[float], Awaitable[None]]
+        """Called with a deadline before the leader leaves. It keeps the leadership while all other voters leave too."""
 
     # ---- following the directory and gossip
 
@@ -412,7 +411,11 @@ class Membership:
 
     @property
     def is_leaving(self) -> bool:
-        return self._directory.me.name in self._leaving
+        return self.is_being_removed(self._directory.me.identity)
+
+    def is_being_removed(self, identity: NodeId) -> bool:
+        """Whether a request to remove the node, or its own to leave, is running or waiting here."""
+        return name_in(identity) in self._leaving
 
     async def remove(self, name: str, deadline: float) -> None:
         """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""
@@ -432,7 +435,7 @@ class Membership:
             await self._drop(identity, deadline, progress)
 
     async def leave(self, deadline: float) -> None:
-        """Remove this node from the cluster: hand over the leadership if it leads, then ask the leader to remove it."""
+        """Remove this node from the cluster: transfer the leadership if it leads, then ask the leader to remove it."""
         with self._marked_as_leaving(self._directory.me.name):
             await self._ask_until_removed(deadline)
 
@@ -477,34 +480,10 @@ class Membership:
         return "This node timed out waiting for a leader to remove it; retry."
 
     async def _step_down_to_leave(self, deadline: float) -> None:
-        """Hand over after the removals that were requested earlier. Keep leading while all other voters leave too."""
+        """Transfer the leadership after the removals that were requested earlier."""
         async with self._one_change(deadline):
             await self._check_removal(self._replica.me, deadline)
-            if (successor := await self._successor()) is not None:
-                await self._host.transfer(self._group, successor, deadline)
-
-    async def hand_over(self, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
-        """Transfer the leadership to ``target``, or else to the most up-to-date voter, preferably one that stays."""
-        if target is not None and name_in(target) in self._leaving:
-            raise MembershipRefused(f"{name_in(target)} is leaving, so it cannot lead. Nothing was changed.")
-        await self._host.transfer(self._group, target or await self._successor(), deadline, drains=drains)
-
-    async def _successor(self) -> NodeId | None:
-        """Return the most up-to-date of the live voters that are neither leaving nor shutting down.
-
-        One that does not say so in time comes last, since it may have just frozen.
-        """
-        others = self._live().intersection(self._replica.voters) - {self._replica.me}
-        members = [member for member in self._directory.members() if member.identity in others]
-        deadline = self._clock.now() + ASK_SUCCESSORS_S
-        stopping = await asyncio.gather(*(is_stopping(self._call, member.rest, deadline) for member in members))
-        peers = self._replica.status().peers
-        ranks = {
-            member.identity: (stops is not None, peers[member.identity].match_index, member.identity)
-            for member, stops in zip(members, stopping, strict=True)
-            if not stops and member.name not in self._leaving and member.identity in peers
-        }
-        return max(ranks, key=ranks.__getitem__, default=None)
+            await self.transfer_leadership(deadline)
 
     async def _drop(self, identity: NodeId, deadline: float, progress: Progress) -> None:
         effect = f"The removal of {identity} has begun; retry to finish."

@@ -26,7 +26,6 @@ from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
 from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Resigned, Samples, Slowness, SlownessDetector
-from dkv.raft.storage.space import Room
 from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
@@ -57,7 +56,8 @@ class SlowLeader:
     """Runs one node's ``SlownessDetector``. The Raft host passes it incoming notices, as a ``Channel``.
 
     ``home`` is the replica of the home group, whose voters are the cluster's members. ``knows_notices(node)`` says
-    whether that node's version understands notices. If ``hands_over`` is false, slowness is only reported.
+    whether that node's version understands notices. ``may_lead`` and ``had_cut_link`` go into this node's reports, and
+    ``is_loaded`` says whether large requests wait here. If ``hands_over`` is false, slowness is only reported.
     ``resign_s`` is how long a leader that resigns keeps its sending links closed.
     """
 
@@ -66,8 +66,11 @@ class SlowLeader:
         host: Host,
         home: Replica[Any],
         peers: Peers,
-        knows_notices: Callable[[NodeId], bool],
         *,
+        knows_notices: Callable[[NodeId], bool],
+        may_lead: Callable[[], bool],
+        had_cut_link: Callable[[], bool],
+        is_loaded: Callable[[], bool],
         hands_over: bool,
         resign_s: float,
         clock: Clock,
@@ -77,6 +80,9 @@ class SlowLeader:
         self._home = home
         self._peers = peers
         self._knows_notices = knows_notices
+        self._may_lead = may_lead
+        self._had_cut_link = had_cut_link
+        self._is_loaded = is_loaded
         self._hands_over = hands_over
         self._resign_s = resign_s
         self._clock = clock
@@ -88,14 +94,6 @@ class SlowLeader:
         """The peers that learn of this node's resignation once its link to them is up again."""
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
-        self.is_stopping = False
-        self.is_leaving: Callable[[], bool] = lambda: False
-        self.is_loaded: Callable[[], bool] = lambda: False
-        """Whether large requests wait at this node."""
-        self.has_cut_link: Callable[[], bool] = lambda: False
-        """Whether a running node cannot exchange messages with this one, which should then not lead."""
-        self.had_cut_link: Callable[[], bool] = lambda: False
-        """Whether that was so lately."""
         self.handovers = 0
         """How many leaderships this process has handed over because it was slow."""
         host.channels[CHANNEL] = self
@@ -214,7 +212,7 @@ class SlowLeader:
         led = self._host.leaders()
         if self._host.is_filling_links():
             self._detector.note_own_queue(now)
-        self._detector.observe(samples, voters, now, is_loaded=self.is_loaded())
+        self._detector.observe(samples, voters, now, is_loaded=self._is_loaded())
         if (inquiry := self._detector.inquiry(samples, voters, now, leads=bool(led))) is not None:
             if inquiry.measures:
                 self._peers.measure()
@@ -230,9 +228,8 @@ class SlowLeader:
             log.info("this node is no longer slow")
 
     def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
-        is_staying = not self.is_stopping and not self.is_leaving()
-        may_lead = self._host.space.room() is Room.ALL and is_staying and not self.has_cut_link()
-        return Report(samples.worse(), may_lead, asks, measures, self._comparison.bytes_per_s, self.had_cut_link())
+        bytes_per_s = self._comparison.bytes_per_s
+        return Report(samples.worse(), self._may_lead(), asks, measures, bytes_per_s, self._had_cut_link())
 
     def _send(self, node: NodeId, notice: Notice) -> None:
         if self._peers.is_up(node) and self._knows_notices(node):

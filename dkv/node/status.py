@@ -30,12 +30,12 @@ from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.membership import Membership
 from dkv.cluster.restores import LoneRestore
-from dkv.cluster.slow_leader import SlowLeader
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
 from dkv.kv.state_machine import KeyValue
+from dkv.leadership.wiring import Leadership
 from dkv.net.peers import Peers
 from dkv.node.first_readiness import FirstReadiness
 from dkv.node.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
@@ -95,7 +95,7 @@ class Components(msgspec.Struct, frozen=True):
     disk: Disk
     scrubber: Scrubber
     comparer: Comparer
-    slow_leader: SlowLeader
+    leadership: Leadership
     memory: MemoryParts
     certificates: Certificates | None = None
 
@@ -314,9 +314,9 @@ class NodeOperations:
                 has_leader=components.directory.hint(status.leader) is not None,
                 snapshots=[each.snapshot_progress_bytes for each in replicas if each.is_receiving],
                 stragglers={peer for each in replicas for peer in each.stragglers},
-                links_down=components.sharding.link_monitor.cut,
+                links_down=components.leadership.link_monitor.cut,
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
-                slowness=components.slow_leader.slowness,
+                slowness=components.leadership.slow_leader.slowness,
                 overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,
                 refuses_connections=self._clock.now() < components.host.metrics.refusing_until,
                 files=files,
@@ -431,7 +431,7 @@ class NodeOperations:
 
     def check_groups(self) -> str:
         """Run the check of ``/readyz?groups``. A group without any leader passes, since no other node does better."""
-        groups = [] if self._components is None else self._components.sharding.link_monitor.groups_behind_cuts()
+        groups = [] if self._components is None else self._components.leadership.link_monitor.groups_behind_cuts()
         if not groups:
             return "ok"
         return f"the link to the leader is down in group{'s' * (len(groups) > 1)} {', '.join(map(str, groups))}"
@@ -449,7 +449,7 @@ class NodeOperations:
         memory = _memory(components)
         certificates = components.certificates
         shards = overview.shards(components.sharding.routing)
-        slowness = components.slow_leader.slowness
+        slowness = components.leadership.slow_leader.slowness
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
@@ -475,7 +475,7 @@ class NodeOperations:
             failed_handshakes=None if certificates is None else certificates.refusals,
             troubles={code: code in found for code in CODES},
             slow={cause.value: slowness is not None and slowness.cause is cause for cause in Cause},
-            slow_leader_transfers=components.slow_leader.handovers,
+            slow_leader_transfers=components.leadership.slow_leader.handovers,
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
             peer_link_down=_links_down(components),
             gossip=gossip,
@@ -510,16 +510,19 @@ class NodeOperations:
         await (balancer.move(order, deadline) if isinstance(order, MoveOrder) else balancer.configure(order, deadline))
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
-        """Transfer the leadership to the voter named ``target``, or without one to the most up-to-date voter."""
+        """Transfer the leadership to the voter named ``target``, or without one to the best follower."""
         components = self._require_components()
         if not components.replica.is_leader:
             raise components.store.not_leader()
         voters = [voter for voter in components.replica.status().voters if name_in(voter) == target]
         if target is not None and not voters:
             raise MembershipRefused(f"{target} is not a voter, so it cannot lead. Nothing was changed.")
-        if voters:
-            components.slow_leader.announce_choice(voters[-1])
-        await components.membership.hand_over(voters[-1] if voters else None, deadline, drains=True)
+        identity = voters[-1] if voters else None
+        if identity is not None:
+            if components.membership.is_being_removed(identity):
+                raise MembershipRefused(f"{target} is leaving, so it cannot lead. Nothing was changed.")
+            components.leadership.slow_leader.announce_choice(identity)
+        await components.leadership.transfers.for_operator(identity, deadline)
         leader = self.leader()
         if leader is None:
             raise NoLeader("The leadership was transferred, and the new leader is not known yet.", retry_after_s=1.0)
@@ -546,7 +549,7 @@ def _groups(components: Components) -> list[GroupFigures]:
 def _links_down(components: Components) -> dict[str, bool]:
     """Return for each other voter's name whether that node is running, and the link with it is down."""
     replica = components.replica
-    cut = {name_in(node) for node in components.sharding.link_monitor.cut}
+    cut = {name_in(node) for node in components.leadership.link_monitor.cut}
     names = [name_in(node) for node in replica.voters if node != replica.me]
     return {name: name in cut for name in names}
 
@@ -591,7 +594,7 @@ def _resources(components: Components) -> dict[str, Any]:
 
 def _speed(components: Components) -> dict[str, Any]:
     """Return the part of ``/status`` about this node's disk, network and CPU delays, which reveal a slow leader."""
-    slow_leader = components.slow_leader
+    slow_leader = components.leadership.slow_leader
     replica = components.replica
     delays = slow_leader.delays()
     slowness = slow_leader.slowness

@@ -14,22 +14,21 @@ from dkv.backup import bootstrap
 from dkv.cluster import identity as identities
 from dkv.cluster.absences import Absences
 from dkv.cluster.autopilot import Autopilot, IntendedSize
-from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
+from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.member_queries import Call
 from dkv.cluster.membership import Membership
 from dkv.cluster.moves import MOVES_FILE, Moves
-from dkv.cluster.slow_leader import SlowLeader
 from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config
-from dkv.directory import Directory, HintsFile, name_in
+from dkv.directory import Directory, HintsFile
 from dkv.errors import NoSpace, die
 from dkv.faults.state import Faults
-from dkv.kv import features
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
+from dkv.leadership.wiring import Leadership
 from dkv.net.peers import Peers
 from dkv.node.absence_sharing import AbsenceSharing
 from dkv.node.large_pages import LargePages
@@ -119,39 +118,33 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         peers.on_stranger = membership.on_foreign_peer
         peers.on_reached = membership.on_link_up
         peers.on_caller.append(lambda _: membership.update_links())
-        succession = Succession(host, replica, directory, self.call, clock=self.clock)
         sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, store))
         new_autopilot = self._autopilot_factory(peers, sharding)
-        pilot = AutopilotRunner(membership, succession, replica, new_autopilot, clock=self.clock, wall_ms=self.wall_ms)
+        pilot = AutopilotRunner(membership, replica, new_autopilot, clock=self.clock, wall_ms=self.wall_ms)
         serve_other_nodes(sharding)
         feed = feed_of(sharding, identity.cluster)
         parts = (host, replica, store, feed, directory, membership, pilot, peers, sharding)
-        slow = self._slow_leader(host, replica, peers, membership, sharding)
+        leadership = self._leadership(sharding, membership, pilot, peers)
         checks = self._integrity(storage, identity, host, sharding)
         memory = MemoryParts(sharding.routing, self.config.state_bytes_max, self.requests, self.clock)
         host.now_and_then.append(memory.follow)
-        return Components(identity.cluster, *parts, self.wall_ms, storage, *checks, slow, memory, self.certificates)
-
-    def _slow_leader(
-        self, host: Host, home: Replica[KeyValue], peers: Peers, membership: Membership, sharding: Sharding
-    ) -> SlowLeader:
-        slow_leader = SlowLeader(
-            host,
-            home,
-            peers,
-            lambda node: name_in(node) not in membership.lagging(features.SLOWNESS_NOTICES),
-            hands_over=self.config.on_slow_leader == "transfer",
-            resign_s=2 * self.config.raft_options.election_timeout_max_s,  # An election with one split vote.
-            clock=self.clock,
-            rng=self.rng,
+        return Components(
+            identity.cluster, *parts, self.wall_ms, storage, *checks, leadership, memory, self.certificates
         )
-        slow_leader.is_loaded = lambda: self.metrics.queue.waiting > 0
-        slow_leader.is_leaving = lambda: membership.is_leaving
-        slow_leader.has_cut_link = lambda: bool(sharding.link_monitor.cut)
-        slow_leader.had_cut_link = sharding.link_monitor.had_cut_lately
-        sharding.reconciler.is_slow = slow_leader.is_avoided
-        sharding.balancer.announce_choice = slow_leader.announce_choice
-        return slow_leader
+
+    def _leadership(
+        self, sharding: Sharding, membership: Membership, pilot: AutopilotRunner, peers: Peers
+    ) -> Leadership:
+        def is_loaded() -> bool:
+            return self.metrics.queue.waiting > 0
+
+        leadership = Leadership(
+            self.config, sharding, membership, pilot, peers, call=self.call, is_loaded=is_loaded, rng=self.rng
+        )
+        membership.transfer_leadership = leadership.transfers.before_leave
+        sharding.duties.transfer_leadership = leadership.transfers.before_replica_moves
+        sharding.balancer.announce_choice = leadership.slow_leader.announce_choice
+        return leadership
 
     def _integrity(
         self, storage: Storage, identity: Identity, host: Host, sharding: Sharding
@@ -214,13 +207,11 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             die=self.fail,
             failed_after_s=self.config.replace_failed_after_s,
             notice_s=options.election_timeout_max_s + options.check_quorum_s,
-            zone=self.config.zone,
             avoids_cuts=self.config.on_cut_link == "transfer",
         )
         sharding = Sharding(around, *home)
         membership.evacuate = sharding.balancer.evacuate
         membership.groups = lambda: sharding.routing.table.groups
-        sharding.reconciler.is_leaving = lambda: membership.is_leaving
         groups = sharding.routing.local.values()
 
         def used_bytes() -> int:

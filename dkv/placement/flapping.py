@@ -8,9 +8,7 @@ from typing import Final
 
 HOLD_S = 30.0
 HOLD_S_MAX: Final = 600.0
-"""A node is *held* for ``HOLD_S`` after a fault. The time doubles with each further fault, up to ``HOLD_S_MAX``. A slow
-node is avoided for the same times (``dkv.raft.slowness``).
-"""
+"""A node is *held* for ``HOLD_S`` after a fault. The time doubles with each further fault, up to ``HOLD_S_MAX``."""
 
 FORGET_S: Final = 120.0
 """A node's faults are forgotten this long after its hold has ended. A fault that is rarer than that costs a few seconds
@@ -26,16 +24,20 @@ class _History:
 
 
 class FlapDamper:
-    """The nodes' recent faults of one kind. With ``excuses_first``, a node is not held after its first fault."""
+    """The nodes' recent faults of one kind: cut links, outages or slowness.
 
-    def __init__(self, *, excuses_first: bool) -> None:
+    With ``excuses_first``, a node is not held after its first fault. ``forget_s`` replaces ``FORGET_S``.
+    """
+
+    def __init__(self, *, excuses_first: bool, forget_s: float = FORGET_S) -> None:
+        self._forget_s = forget_s
         self._excuses_first = excuses_first
         self._histories: dict[str, _History] = {}
 
     def observe(self, faulty: Collection[str], now: float) -> None:
         """Record which nodes have the fault now."""
         for node, history in list(self._histories.items()):
-            if now - history.faulty_at >= history.hold_s + FORGET_S:
+            if now - history.faulty_at >= history.hold_s + self._forget_s:
                 del self._histories[node]
             elif node not in faulty:
                 history.is_faulty = False
@@ -45,6 +47,12 @@ class FlapDamper:
                 history.hold_s = min(max(2 * history.hold_s, HOLD_S), HOLD_S_MAX)
             history.is_faulty = True
             history.faulty_at = now
+
+    def note_event(self, node: str, now: float) -> None:
+        """Record a fault without a duration, in place of ``observe``. It does not count while the node is held."""
+        if node not in self.held(now):
+            self.observe((), now)
+            self.observe((node,), now)
 
     def held(self, now: float) -> set[str]:
         return {node for node, history in self._histories.items() if now - history.faulty_at < history.hold_s}

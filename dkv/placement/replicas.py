@@ -9,11 +9,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dkv.placement.reports import ClusterReport
+from dkv.placement.successor import best_successor
 from dkv.placement.table import Table
 from dkv.slots import HOME
+
+UNFIT_LEADER: Final = "its leader leaves, or is short of disk"
+CUT_LEADER: Final = "a link between its leader and another node is down"
 
 
 class Shift(NamedTuple):
@@ -146,13 +150,13 @@ def urgent_handover(table: Table, picture: ClusterReport) -> Shift | None:
     for group in sorted(picture.groups.keys() & table.groups.keys()):
         leader = picture.groups[group].leader
         heirs = _heirs(table, picture, group)
-        if not heirs:
-            continue
-        successor = min(heirs, key=lambda node: (picture.cut_count(node), picture.is_avoided(node), led[node]))
-        if group != HOME and leader not in picture.able:
-            return Shift(group, leader, successor, "its leader leaves, or is short of disk")
-        if table.settings.balance and picture.cut_count(successor) < picture.cut_count(leader):
-            return Shift(group, leader, successor, "a link between its leader and another node is down")
+        is_unfit = group != HOME and leader not in picture.able
+        if not is_unfit:
+            fewer_cuts = [node for node in heirs if picture.cut_count(node) < picture.cut_count(leader)]
+            heirs = fewer_cuts if table.settings.balance else []
+        heirs.sort(key=led.__getitem__)
+        if successor := best_successor(map(picture.candidate, heirs)):
+            return Shift(group, leader, successor, UNFIT_LEADER if is_unfit else CUT_LEADER)
     return None
 
 

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from dkv.placement.flapping import FlapDamper
+from dkv.placement.successor import Candidate
 from dkv.slots import SLOTS
 
 SILENT_S: Final = 2.0
@@ -55,12 +56,13 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on itself and on the ``groups`` that it leads.
 
-    ``is_fit``: whether it has room on its disk and is not stopping.
+    ``is_fit``: whether it has room on its disk, and is neither stopping nor leaving.
     ``load``: the requests per second that it serves, by slot.
     ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
     ``unreached``: the voters to which its connection is down, whether or not they are running.
     ``cut``: the running voters to which its link is down in either direction (``cuts``).
     ``new_replicas``: for each group to which it is being added, its last log index and the bytes of a partial snapshot.
+    ``had_cut_link``: whether one of its links was down lately, and may be flapping.
     """
 
     zone: str
@@ -71,6 +73,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     unreached: tuple[str, ...] = ()
     cut: tuple[str, ...] = ()
     new_replicas: dict[int, tuple[int, int]] = {}
+    had_cut_link: bool = False
 
 
 class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +117,11 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     def is_avoided(self, node: str) -> bool:
         """Whether the node gets a leadership only if the leader must give it up, and no other node can take it."""
         return node in self.slow or node in self.unstable or self.cut_count(node) > 0
+
+    def candidate(self, node: str) -> Candidate:
+        """Describe a node that is able and has caught up as a leader's successor."""
+        is_steady = node not in self.slow and node not in self.unstable
+        return Candidate(node, has_answered=node not in self.late, cut_links=self.cut_count(node), is_steady=is_steady)
 
     def has_majority(self, group: int, voters: Collection[str]) -> bool:
         """Whether the group, which must have a leader, could work with these voters. A short outage does not count."""

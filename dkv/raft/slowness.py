@@ -22,6 +22,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from dkv.placement.flapping import FlapDamper
+from dkv.placement.successor import Candidate, best_successor
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.clock import NEVER
 
@@ -82,10 +84,9 @@ TOLERATED_S: Final = 600.0
 while it was already slower.
 """
 
-AVOIDED_S = 30.0
-AVOIDED_S_MAX = 600.0
-"""After a node has handed over, the balancer gives it no leadership for ``AVOIDED_S``. That time doubles whenever the
-node turns slow again soon afterwards, up to ``AVOIDED_S_MAX``.
+RELAPSE_S: Final = 600.0
+"""A node that has given up a leadership gets none from the balancer for a while (``FlapDamper``). That time doubles if
+the node turns slow again within ``RELAPSE_S`` after it.
 """
 
 
@@ -277,8 +278,7 @@ class SlownessDetector:
         self._inherited: tuple[Cause, float] | None = None
         self._tolerated: tuple[Slowness, float] | None = None
         self._tried_at: dict[GroupId, float] = {}
-        self._avoided_s = 0.0
-        self._avoided_until = -NEVER
+        self._damper = FlapDamper(excuses_first=False, forget_s=RELAPSE_S)
 
     def receive(self, sender: NodeId, notice: Notice, now: float) -> None:
         if isinstance(notice, Report):
@@ -371,14 +371,17 @@ class SlownessDetector:
         is_too_soon = now - self._tried_at.get(group, -NEVER) < HANDOVER_INTERVAL_S
         if self.slowness is None or self.is_tolerated(now) or is_too_soon:
             return None
-        able = [node for node, (_, report) in self._reports.items() if report.can_lead and node in caught_up]
+        reports = {node: report for node, (_, report) in self._reports.items() if report.can_lead and node in caught_up}
         if self.slowness.cause is Cause.NETWORK:  # A flapping link drives the leadership to a distant node.
-            able = [node for node in able if not self._reports[node][1].had_cut_link]
-        found = compare(self._me, voters, able, self._delays)
-        if found is not None:
-            self._tried_at[group] = now
-            self.avoid(now)
-        return found
+            reports = {node: report for node, report in reports.items() if not report.had_cut_link}
+        faster = {node: found for node in reports if (found := compare(self._me, voters, [node], self._delays))}
+        fastest_first = sorted(faster, key=lambda node: (commit_s(node, voters, self._delays), node))
+        successor = best_successor(Candidate(node, is_steady=not reports[node].had_cut_link) for node in fastest_first)
+        if successor is None:
+            return None
+        self._tried_at[group] = now
+        self.avoid(now)
+        return faster[successor]
 
     def best_peer_bytes_per_s(self, voters: Collection[NodeId], trip_s_max: float) -> float:
         """Return the highest recent throughput of the peers that can lead, and reach a majority in ``trip_s_max``."""
@@ -391,11 +394,8 @@ class SlownessDetector:
 
     def avoid(self, now: float) -> None:
         """Note that this node gives a leadership up, so that the balancer does not give it back for a while."""
-        if now >= self._avoided_until:
-            is_relapse = now - self._avoided_until < AVOIDED_S_MAX
-            self._avoided_s = min(2 * self._avoided_s, AVOIDED_S_MAX) if is_relapse else AVOIDED_S
-            self._avoided_until = now + self._avoided_s
+        self._damper.note_event(self._me, now)
 
     def is_avoided(self, now: float) -> bool:
         """Whether the balancer must not give this node a leadership."""
-        return self.slowness is not None or now < self._avoided_until
+        return self.slowness is not None or bool(self._damper.held(now))

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from dkv.cluster.autopilot import refusal_to_remove
 from dkv.errors import DkvError, NoSpace
@@ -37,15 +37,14 @@ from dkv.kv.sharded.entries import (
     Verdict,
 )
 from dkv.kv.sharded.migration import COPY_BYTES_MAX, Migration
-from dkv.placement.reports import GroupReport, NodeReport
+from dkv.placement.reports import GroupReport
 from dkv.placement.table import Move
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import DiskFull, GroupId, NodeId
 from dkv.raft.host import Host
+from dkv.raft.replica import Replica
 from dkv.raft.storage.closed_replicas import ClosedReplicas
-from dkv.raft.storage.space import Room
 from dkv.runtime.transfer_window import TransferWindow
-from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing
@@ -106,31 +105,21 @@ class Reconciler:
         host: Host,
         duties: LeaderDuties,
         load: Load,
-        link_monitor: LinkMonitor,
         tasks: Tasks,
         open_group: Callable[[GroupId], Awaitable[LocalGroup]],
         stored: StoredReplicas | None,
-        zone: str,
     ) -> None:
         self._routing = routing
         self._host = host
         self._duties = duties
         self._load = load
-        self._link_monitor = link_monitor
         self._tasks = tasks
         self._open_group = open_group
         self._stored = stored
-        self._zone = zone
         self._bell = Bell()
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
-        self._is_stopping = False
-        self.is_leaving: Callable[[], bool] = bool
-        """A callback that the node installs. A node that waits for its removal gets no replicas or leaderships."""
-        self.is_slow: Callable[[], bool] = bool
-        """A callback that the node installs. It says whether this node is too slow to be given a leadership."""
         routing.on_table.append(self._bell.ring)
-        routing.rpc.serve(Report, self._report)
         routing.rpc.serve(HandOver, self._hand_over)
 
     async def run(self) -> None:
@@ -219,38 +208,19 @@ class Reconciler:
             except DiskFull as error:
                 raise NoSpace(f"Cannot yet record that the replica is closed: {error}.") from None
 
-    async def resign(self, deadline: float) -> None:
-        """Transfer all of this node's leaderships except home's, because the node is stopping."""
-        self._is_stopping = True
-        led = [local for local in self._routing.local.values() if local.id != HOME and local.replica.status().caught_up]
-        await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
-
     async def _hand_over(self, request: HandOver, deadline: float) -> None:
         local = self._routing.led(request.group)
         await self._host.transfer(local.id, request.target, deadline, drains=request.drains)
         if request.drains and local.replica.leader != request.target:
             raise local.store.not_leader()  # An election came first. The sender repeats the request at its winner.
 
-    async def _report(self, request: Report, deadline: float) -> NodeReport:
-        led = {
-            group: self._group_report(local)
-            for group, local in self._routing.local.items()
-            if local.replica.leadership.can_serve_reads
-        }
-        is_fit = self._host.space.room() is Room.ALL and not self._is_stopping and not self.is_leaving()
-        links = self._link_monitor
-        return NodeReport(
-            self._zone,
-            is_fit,
-            led,
-            self._load.rates,
-            self.is_slow(),
-            links.unreached(),
-            links.cut,
-            self._new_replicas(),
-        )
+    def group_reports(self) -> dict[GroupId, GroupReport]:
+        """Return the reports on the groups that this node leads."""
+        led = [local for local in self._routing.local.values() if local.replica.leadership.can_serve_reads]
+        return {local.id: self._group_report(local) for local in led}
 
-    def _new_replicas(self) -> dict[GroupId, tuple[int, int]]:
+    def new_replicas(self) -> dict[GroupId, tuple[int, int]]:
+        """Return the progress of the replicas that are being added here, as ``NodeReport`` has it."""
         routing = self._routing
         positions = {}
         for group, local in routing.local.items():
@@ -299,6 +269,8 @@ class LeaderDuties:
         self._host = host
         self._writes = writes
         self._coordinator = coordinator
+        self.transfer_leadership: Callable[[Replica[Any], Sequence[NodeId], float], Awaitable[None]]
+        """A callback that the node installs. It transfers a replica's leadership to one of the given voters."""
 
     def _deadline(self) -> float:
         return self._routing.clock.now() + STEP_S
@@ -319,8 +291,7 @@ class LeaderDuties:
         elif missing:
             await self._host.add_voter(group, missing[0], self._deadline())
         elif replica.me in spare:
-            if successor := next((node for node in reversed(wanted) if node in caught_up), None):
-                await self._host.transfer(group, successor, self._deadline())
+            await self.transfer_leadership(replica, wanted, self._deadline())
         elif spare and refusal_to_remove(spare[0], voters, {replica.me, *caught_up}) is None:
             await self._host.remove_voter(group, spare[0], self._deadline())
 

@@ -1,7 +1,7 @@
 """Creates and connects one node's components for sharding.
 
 The node does this at its start. The components stay idle until the state of the home group (group 1) has a placement
-table, which means that the cluster is sharded. Only cut links are detected and avoided in every cluster.
+table, which means that the cluster is sharded.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from dkv.raft.replica import Replica
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
 from dkv.sharding.balancer import Balancer, Enable
-from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.reconciler import LeaderDuties, Reconciler, StoredReplicas
@@ -56,7 +55,6 @@ class Dependencies:
     die: Callable[[BaseException], object]
     failed_after_s: float
     notice_s: float
-    zone: str = ""
     avoids_cuts: bool = True
     stored: StoredReplicas | None = None
     """The node's stored replicas, or None for a node that has no files."""
@@ -74,7 +72,7 @@ class Sharding:
         self.tasks = tasks = Tasks(dependencies.die)
         self.rpc = rpc = Rpc(replica.me, dependencies.life, dependencies.links, host.waiters, tasks, clock)
         self.routing = routing = Routing(self._local(replica, store), dependencies.directory, rpc, clock)
-        load = Load(clock.now())
+        self.load = load = Load(clock.now())
         writes = Writes(routing, load)
         self.coordinator = coordinator = Coordinator(routing, writes, tasks, first_number=dependencies.wall_ms() * 1000)
         self.snapshot_reads = snapshot_reads = SnapshotReads(routing, coordinator, load)
@@ -83,7 +81,7 @@ class Sharding:
         self.store = ShardedStore(
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
-        duties = LeaderDuties(routing, host, writes, coordinator)
+        self.duties = duties = LeaderDuties(routing, host, writes, coordinator)
         self.balancer = Balancer(
             routing,
             dependencies.enable,
@@ -91,18 +89,13 @@ class Sharding:
             dependencies.failed_after_s,
             avoids_cuts=dependencies.avoids_cuts,
         )
-        self.link_monitor = LinkMonitor(routing, self.balancer.wake)
-        self.reconciler = Reconciler(
-            routing, host, duties, load, self.link_monitor, tasks, self._open, dependencies.stored, dependencies.zone
-        )
+        self.reconciler = Reconciler(routing, host, duties, load, tasks, self._open, dependencies.stored)
         self.startup = Startup(routing, host, dependencies.stored)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []
         self._home_seen: tuple[bool, tuple[NodeId, ...]] = (False, ())
         host.channels[CHANNEL] = rpc
         host.after_turn.append(self._follow)
-        tasks.spawn(self.link_monitor.run())
-        tasks.spawn(self.balancer.run_unsharded(self.link_monitor))
 
     def when_sharded(self, call: Callable[[], None]) -> None:
         """Call ``call`` once the cluster is sharded: now, or right after this node has applied the entry that shards

@@ -15,6 +15,7 @@ from dkv.directory import Directory
 from dkv.errors import DkvError, MembershipRefused, NotLeader
 from dkv.faults.clock import FaultyClock
 from dkv.kv.state_machine import KeyValue
+from dkv.leadership import low_disk
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.messages import Message
@@ -274,6 +275,7 @@ async def cluster(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
     monkeypatch.setattr(membership_module, "RETRY_S", 0.01)
     monkeypatch.setattr(autopilot_runner, "POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr(autopilot_runner, "IDLE_INTERVAL_S", 0.001)
+    monkeypatch.setattr(low_disk, "POLL_INTERVAL_S", 0.001)
     cluster = Cluster(inside)
     await cluster.membership.write_me(inside.soon())
     cluster.membership.caught_up()

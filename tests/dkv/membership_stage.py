@@ -8,15 +8,19 @@ from typing import Any
 
 import dkv
 from dkv.cluster.autopilot import Autopilot, Picture
-from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
+from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.discovery import MOVES_TAG, tags_of
 from dkv.cluster.membership import Membership
 from dkv.cluster.moves import new_moves
 from dkv.directory import JoinRequest, MemberInfo
-from dkv.errors import NotReady
+from dkv.errors import NotReady, Unimplemented
 from dkv.gossip.agent.views import MemberView
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
+from dkv.leadership.followers import Followers
+from dkv.leadership.low_disk import LowDisk
+from dkv.leadership.transfers import Transfers
+from dkv.placement.reports import NodeReport
 
 Inside = Any
 
@@ -109,14 +113,25 @@ class Cluster:
         self.membership.picture = counted  # type: ignore[method-assign]
         self.pilot = AutopilotRunner(
             self.membership,
-            Succession(inside.host, inside.replica, inside.directory, self.call, clock=inside.clock),
             inside.replica,
             lambda: Autopilot(0.0, 1000.0),
             clock=inside.clock,
             wall_ms=lambda: 0,
         )
         inside.host.after_turn += [self.membership.follow, self.pilot.follow]
-        self.piloting = asyncio.ensure_future(self.pilot.run())
+        followers = Followers(
+            directory=inside.directory,
+            membership=self.membership,
+            call=self.call,
+            ask_for_report=self.ask_for_report,
+            is_up=self.links.is_up,
+            unstable=tuple,
+            clock=inside.clock,
+        )
+        transfers = Transfers(inside.host, inside.replica, followers, inside.clock)
+        self.membership.transfer_leadership = transfers.before_leave
+        low_disk = LowDisk(inside.host, inside.replica, transfers, self.pilot, inside.clock)
+        self.piloting = asyncio.gather(self.pilot.run(), low_disk.run())
 
     def new_membership(self, record_not_alone: Callable[[], None] | None = None) -> Membership:
         inside = self.inside
@@ -142,6 +157,9 @@ class Cluster:
             raise NotReady("This node's disk is nearly full.")
         if self.answers:
             raise self.answers.pop(0)
+
+    async def ask_for_report(self, node: str, deadline: float) -> NodeReport:
+        raise Unimplemented(f"{node} is too old to report.")
 
     def remember(self, members: list[MemberInfo]) -> None:
         self.remembered = members

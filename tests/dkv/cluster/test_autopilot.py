@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.cluster.autopilot import Autopilot, Evaluation, IntendedSize, Kind, Picture, Tenure, refusal_to_remove
+from dkv.cluster.autopilot import Autopilot, Evaluation, IntendedSize, Kind, Picture, refusal_to_remove
 from dkv.cluster.discovery import Sighting
 from dkv.config import AutopilotOptions
 from dkv.directory import MemberInfo
@@ -288,21 +288,6 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
                 assert sum(voter in world.live for voter in staying) > len(staying) // 2, "never below a quorum"
         if fails:
             autopilot.failed(decided)
-
-
-@pytest.mark.parametrize(
-    ("looks", "asked"),
-    [
-        pytest.param([(0.0, True), (60.0, True)], [], id="there is room"),
-        pytest.param([(60.0, False), (60.5, False), (61.0, False)], [61.0], id="cramped for a while"),
-        pytest.param([(60.0, False), (60.9, True), (61.0, False), (61.9, False)], [], id="only for moments"),
-        pytest.param([(0.0, False), (1.0, False), (4.9, False), (5.0, False)], [5.0], id="not just after it took over"),
-        pytest.param([(60.0, False), (61.0, False), (65.9, False), (66.0, False)], [61.0, 66.0], id="in vain"),
-    ],
-)
-def test_when_a_leader_looks_for_a_successor(looks: list[tuple[float, bool]], asked: list[float]) -> None:
-    tenure = Tenure(0.0)
-    assert [now for now, has_room in looks if tenure.is_over(now, has_room=has_room)] == asked
 
 
 def sized(voters: int) -> Autopilot:

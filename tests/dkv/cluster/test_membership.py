@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
-from dkv.cluster import autopilot, peer_addresses
 from dkv.cluster import membership as membership_module
+from dkv.cluster import peer_addresses
 from dkv.directory import MemberInfo, key_of
 from dkv.errors import Busy, MembershipRefused, NoLeader, NotLeader, NotReady, RouteNotFound, Timeout, UnknownOutcome
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
+from dkv.leadership import low_disk
 from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
 
 
@@ -417,7 +418,7 @@ async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Clu
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """To be named before ``cluster``, whose leader begins its tenure at once."""
     for name in ("LOW_DISK_S", "TENURE_S", "ASK_AGAIN_S"):
-        monkeypatch.setattr(autopilot, name, 0.0)
+        monkeypatch.setattr(low_disk, name, 0.0)
 
 
 @pytest.mark.parametrize(

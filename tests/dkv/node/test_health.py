@@ -83,12 +83,12 @@ def operations(inside: Inside, awaited: tuple[str, ...] = ()) -> NodeOperations:
             nobody,
             nobody,
             nobody,
-            SimpleNamespace(startup=SimpleNamespace(check=lambda: awaited), link_monitor=SimpleNamespace(cut=())),
+            SimpleNamespace(startup=SimpleNamespace(check=lambda: awaited)),
             lambda: 0,
             inside.storage,
             nobody,
             SimpleNamespace(dissenters=dict),
-            SimpleNamespace(slowness=None),
+            SimpleNamespace(slow_leader=SimpleNamespace(slowness=None), link_monitor=SimpleNamespace(cut=())),
             nobody,
         )
     )

@@ -28,3 +28,14 @@ def test_the_hold_after_the_last_fault(excuses_first, faulty_at, hold_s):
         if now >= faulty_at[-1] and "n1" in damper.held(now):
             held_s += 1
     assert held_s == hold_s
+
+
+@pytest.mark.parametrize(
+    ("events_at", "held_until"), [([0], 30), ([0, 20], 30), ([0, 30], 90), ([0, 629], 689), ([0, 630], 660)]
+)
+def test_an_event_doubles_the_hold_only_between_the_last_hold_and_its_forgetting(events_at, held_until):
+    damper = FlapDamper(excuses_first=False, forget_s=600)
+    for now in events_at:
+        damper.note_event("n1", now)
+    assert damper.held(held_until - 1) == {"n1"}
+    assert damper.held(held_until) == set()

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
+from dkv.placement.flapping import HOLD_S
 from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
 from dkv.raft.slowness import (
-    AVOIDED_S,
     HANDOVER_INTERVAL_S,
     TOLERATED_S,
     Cause,
@@ -132,7 +132,7 @@ def test_a_chosen_node_that_turns_slow_later_hands_over():
 
 def test_the_balancer_avoids_a_node_for_longer_after_each_relapse():
     node = Node()
-    for avoided_s in (AVOIDED_S, 2 * AVOIDED_S):
+    for avoided_s in (HOLD_S, 2 * HOLD_S):
         assert node.lead(1, flush_s=0.2)
         node.lead(avoided_s - 2)
         assert node.detector.slowness is None

@@ -12,6 +12,7 @@ import dkv
 from dkv.cluster.identity import Identity
 from dkv.cluster.moves import new_moves
 from dkv.directory import Directory, MemberInfo, name_in
+from dkv.errors import Unreachable
 from dkv.kv.state_machine import KeyValue
 from dkv.node.wiring import Wiring, start_raft
 from dkv.raft.configuration import decode_change
@@ -158,7 +159,8 @@ class Process:
             self.host._threads._writer = SimpleNamespace(submit=self.storage.commit_in_thread)
 
     async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
-        raise AssertionError(f"{method} {path} in a world without membership")
+        assert path == "/readyz", f"{method} {path} in a world without membership"
+        raise Unreachable("This world has no REST API.")
 
     @property
     def keys(self) -> Keys:

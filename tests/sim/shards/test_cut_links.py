@@ -53,7 +53,7 @@ def terms(world: World) -> list[int]:
 
 
 def reported_cuts(world: World) -> set[Link]:
-    return {(node, peer) for node, at in world.processes.items() for peer in at.sharding.link_monitor.cut}
+    return {(node, peer) for node, at in world.processes.items() for peer in at.components.leadership.link_monitor.cut}
 
 
 async def write_and_read(world: World, key: str, at: Process, deadline: float) -> None:
@@ -149,7 +149,9 @@ def test_nodes_know_the_groups_that_they_cannot_serve_if_no_leadership_can_move(
         _, second, third = leaders(world)
         world.links.sever([(second, third)])
         await asyncio.sleep(RECOVERY_S)
-        unserved = {node: at.sharding.link_monitor.groups_behind_cuts() for node, at in world.processes.items()}
+        unserved = {
+            node: at.components.leadership.link_monitor.groups_behind_cuts() for node, at in world.processes.items()
+        }
         assert unserved == {world.leader(HOME).me: [], second: [3], third: [2]}
 
     run(plot, replicas=1)

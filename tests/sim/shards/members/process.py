@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ import msgspec
 
 import dkv
 from dkv.directory import MemberInfo, load_hints
-from dkv.errors import DkvError, FatalError, NotReady
+from dkv.errors import FatalError, NotReady
 from dkv.node.join import REMOVED, Joiner
 from dkv.node.status import NodeOperations
 from tests.sim.shards.process import HINTS, Process, member_of
@@ -39,15 +38,12 @@ class MemberProcess(Process):
         joiner = Joiner(member_of(self.me), (), self.gossip, self.call, self.loop)
         self.spawn(joiner.maintain_membership(self.components, asyncio.Event(), self._stop_for_good))
         self.spawn(self.components.pilot.run())
+        self.spawn(self.components.leadership.low_disk.run())
 
     async def begin_stop(self) -> None:
         """Do what a node does at SIGTERM before it closes its ports."""
         self.is_stopping = True
-        self.components.slow_leader.is_stopping = True
-        await self.sharding.reconciler.resign(self.loop.now() + 2)
-        if self.home.is_leader:
-            with suppress(DkvError):
-                await self.components.membership.hand_over(None, self.loop.now() + 2)
+        await self.components.leadership.stop()
 
     def _hints(self) -> list[MemberInfo]:
         saved = self.storage.files.contents().get(HINTS.name, b"")

@@ -76,7 +76,7 @@ class MeasuringProcess(MemberProcess):
 
     async def _start(self) -> None:
         await super()._start()
-        self.spawn(self.components.slow_leader.run(self.spawn))
+        self.spawn(self.components.leadership.slow_leader.run(self.spawn))
 
     def pause(self, node: NodeId, duration_s: float) -> None:
         self.world.links.pause((self.me, node), duration_s)

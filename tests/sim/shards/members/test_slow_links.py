@@ -55,6 +55,7 @@ def test_a_throttled_leader_is_replaced_each_time_that_it_leads(groups):
     world = slow_world(groups)
 
     async def plot():
+        flapping.HOLD_S = 30.0  # The world restores it.
         slow = world.leader(HOME).me
         world.links.bytes_per_s[slow] = 10_000
         done = load(world, 8, 10_000)
@@ -64,7 +65,7 @@ def test_a_throttled_leader_is_replaced_each_time_that_it_leads(groups):
         await asyncio.sleep(10)
         assert len(done) >= 8 * 8
         assert resignations(world) == {slow: 1}
-        assert world.processes[slow].components.slow_leader.is_avoided()
+        assert world.processes[slow].components.leadership.slow_leader.is_avoided()
         await world.commands.transfer(slow)
         await asyncio.sleep(10)
         assert world.leader(HOME).me != slow
@@ -154,12 +155,13 @@ def test_a_throttled_leader_stays(reason):
     ("timeout_s", "writers"), [(5, 0), (5, 4), (60, 4)], ids=["lone", "beside others", "an import"]
 )
 def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_resignation(timeout_s, writers):
+    """It takes 10 s. After 20 s, the heartbeats queued behind it may hold up the next writes for too long."""
     world = slow_world()
 
     async def plot():
         world.links.bytes_per_s[N1] = 10_000
         load(world, writers, 10)
-        assert await write(world, 200_000, timeout_s) == (timeout_s > 20)
+        assert await write(world, 100_000, timeout_s) == (timeout_s > 10)
         await asyncio.sleep(20)
         assert await write(world, 10)
         assert not resignations(world)
@@ -175,7 +177,7 @@ def test_only_an_operators_transfer_waits_for_the_queue():
         load(world, 8, 10_000)
         await asyncio.sleep(0.5)
         with pytest.raises(Timeout):
-            await world.call(N1, lambda at, deadline: at.components.membership.hand_over(N2, deadline), 30)
+            await world.call(N1, lambda at, deadline: at.host.transfer(HOME, N2, deadline), 30)
         await world.call(N1, lambda at, deadline: at.operations.transfer("n2", deadline), 30)
         assert world.leader(HOME).me == N2
         assert not resignations(world)
@@ -205,7 +207,9 @@ def test_a_leader_with_a_slow_disk_hands_over_although_the_others_had_a_cut_link
     async def plot():
         flapping.HOLD_S = 30.0  # The world restores it.
         world.links.sever(links_between(N2, [N3]))
-        await world.within(20, lambda: world.processes[N2].sharding.link_monitor.cut, "the cut is not noticed")
+        await world.within(
+            20, lambda: world.processes[N2].components.leadership.link_monitor.cut, "the cut is not noticed"
+        )
         world.links.heal(links_between(N2, [N3]))
         world.processes[N1].host.flush_times.recent_s = lambda now: [0.3]
         await world.within(8, lambda: not world.processes[N1].home.is_leader, "the slow node stays")

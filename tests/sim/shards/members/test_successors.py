@@ -10,9 +10,11 @@ from contextlib import suppress
 import pytest
 
 from dkv.directory import name_in
-from dkv.errors import DkvError
+from dkv.errors import DkvError, Unimplemented
+from dkv.leadership.followers import ASK_S
 from dkv.placement import flapping
 from dkv.placement.orders import MoveOrder
+from dkv.sharding.reconciler import Report
 from dkv.slots import HOME
 from tests.sim.shards.members.slow_links import SlowLinksWorld
 from tests.sim.shards.members.steps import N1, N2, N3, N4, N5, links_between, world_of
@@ -138,19 +140,19 @@ LAYOUTS = {"unsharded": (1, HOME), "group 1": (2, HOME), "group 2": (2, 2)}
 
 TABLE = [
     # trigger, layout, favourite, and the result for each of the CONDITIONS
-    (transfer, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
-    (transfer, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (transfer, "unsharded", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (transfer, "group 1", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (transfer_by_name, "unsharded", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
     (transfer_by_name, "group 1", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
     (shards_transfer, "group 2", N2, (TAKEN, STAYS, STAYS, TAKEN, TAKEN)),
-    (sigterm, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
-    (sigterm, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
-    (sigterm, "group 2", N4, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
-    (leave, "unsharded", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
-    (leave, "group 1", N5, (TAKEN, OTHER, TAKEN, TAKEN, TAKEN)),
+    (sigterm, "unsharded", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (sigterm, "group 1", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (sigterm, "group 2", N4, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (leave, "unsharded", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (leave, "group 1", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (leave, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
-    (low_disk, "unsharded", N2, (TAKEN, OTHER, OTHER, TAKEN, TAKEN)),
-    (low_disk, "group 1", N2, (TAKEN, OTHER, OTHER, TAKEN, TAKEN)),
+    (low_disk, "unsharded", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
+    (low_disk, "group 1", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (low_disk, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (cut_link, "unsharded", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (cut_link, "group 1", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
@@ -159,7 +161,7 @@ TABLE = [
     (slow_leader, "group 1", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (slow_leader, "group 2", N1, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
     (balancing, "group 2", N2, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
-    (replica_moves, "group 2", N5, (TAKEN, TAKEN, TAKEN, TAKEN, TAKEN)),
+    (replica_moves, "group 2", N5, (TAKEN, OTHER, OTHER, OTHER, OTHER)),
 ]
 
 
@@ -184,5 +186,103 @@ def test_who_takes_the_leadership_over(trigger, layout, favourite, condition, ex
             async with asyncio.timeout(12):
                 await world.until(lambda: cell.result() != STAYS, 0.1)
         assert cell.result() == expected
+
+    world.run(plot)
+
+
+# ---- no follower is healthy
+
+
+async def refuse_as_unknown(request, deadline):
+    raise Unimplemented("This node does not know the request.")
+
+
+def make_poor(world, node, condition):
+    process = world.processes[node]
+    if condition == "low disk":
+        process.storage.fault = DiskFault.NEARLY_FULL
+    elif condition == "stopping":
+        process.is_stopping = True
+    elif condition == "too old to report":
+        process.sharding.rpc._handlers["Report"] = (Report, refuse_as_unknown)
+    elif condition == "too distant to answer":
+        world.links.added_delays_s |= dict.fromkeys(links_between(node, world.voters), 0.17)
+
+
+@pytest.mark.parametrize("groups", [1, 2])
+@pytest.mark.parametrize("condition", ["low disk", "stopping", "too old to report", "too distant to answer"])
+def test_a_stopping_leader_transfers_although_all_followers_are_poor(groups, condition):
+    world = world_of(3, groups)
+
+    async def plot():
+        leader = world.leader(groups)
+        for node in world.voters - {leader.me}:
+            make_poor(world, node, condition)
+        await asyncio.sleep(0.5)
+        await world.call(leader.me, lambda at, deadline: at.begin_stop(), 5)
+        assert not leader.host.leaders()
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("condition", ["low disk", "too old to report", "too distant to answer"])
+def test_a_leaving_leader_transfers_although_all_followers_are_poor(condition):
+    world = world_of(3)
+
+    async def plot():
+        for node in (N2, N3):
+            make_poor(world, node, condition)
+        await asyncio.sleep(0.5)
+        with suppress(DkvError):
+            await world.commands.leave(N1, 5)
+        assert world.leader(HOME).me != N1
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize(("condition", "stays"), [("low disk", True), ("too distant to answer", False)])
+def test_a_leader_that_is_short_of_disk_waits_for_a_follower_that_is_ready(condition, stays):
+    world = world_of(3)
+
+    async def plot():
+        for node in (N2, N3):
+            make_poor(world, node, condition)
+        make_poor(world, N1, "low disk")
+        await asyncio.sleep(12)
+        assert (world.counts["elections"] == 1) == stays
+
+    world.run(plot)
+
+
+def test_a_stopping_leader_of_several_groups_waits_only_once_for_a_frozen_follower():
+    world = world_of(3, 3)
+
+    async def plot():
+        await world.operator.configure(balance=False)
+        for group in (2, 3):
+            await world.operator.move(MoveOrder(group, leader="n1"))
+        world.processes[N3].loop.is_paused = True
+        began = world.clock.time
+        await world.call(N1, lambda at, deadline: at.begin_stop(), 5)
+        assert world.clock.time - began < 2 * ASK_S
+        assert {world.leader(group).me for group in (HOME, 2, 3)} == {N2}
+
+    world.run(plot)
+
+
+def test_a_stopping_leader_avoids_the_nodes_whose_link_was_cut_lately():
+    world = world_of(4, 2, replicas=5)
+
+    async def plot():
+        flapping.HOLD_S = 30.0  # The world restores it.
+        await world.operator.configure(balance=False)
+        await world.operator.move(MoveOrder(2, leader="n2"))
+        world.links.sever(links_between(N3, [N4]))
+        await asyncio.sleep(9)
+        await world.majority.heal(world.present())
+        await asyncio.sleep(3)
+        assert not world.processes[N4].components.leadership.link_monitor.cut
+        await world.call(N2, lambda at, deadline: at.begin_stop(), 5)
+        assert world.leader(2).me == N1
 
     world.run(plot)

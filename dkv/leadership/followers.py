@@ -1,0 +1,98 @@
+"""Asks a leader's followers how they are, and makes their answers into candidates for ``best_successor``.
+
+Each follower gets two requests at once, which older versions know too. ``/readyz`` tells whether it is stopping or
+short of disk, and its ``NodeReport`` whether it is slow or has cut links. A missing answer leaves its facts unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from dkv.cluster.member_queries import Call, failed_checks
+from dkv.cluster.membership import LIVE_S, Membership
+from dkv.directory import Directory
+from dkv.errors import DkvError
+from dkv.placement.reports import NodeReport
+from dkv.placement.successor import Candidate
+from dkv.raft.contracts import NodeId
+from dkv.raft.replica import Replica
+from dkv.runtime.clock import Clock
+
+ASK_S: Final = 0.3
+"""How long a leader waits for its followers' answers. A healthy node takes one or two round trips."""
+
+
+class Answer(NamedTuple):
+    """The checks of ``/readyz`` that a node fails, and its report. Each is None if it did not arrive in time."""
+
+    failed_checks: Collection[str] | None = None
+    report: NodeReport | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        return self.failed_checks is not None and not self.failed_checks
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Followers:
+    """The followers of the groups that this node leads.
+
+    ``is_up`` says whether the link to a node is up. ``unstable`` returns the nodes that are known here to be flapping.
+    """
+
+    directory: Directory
+    membership: Membership
+    call: Call
+    ask_for_report: Callable[[NodeId, float], Awaitable[NodeReport]]
+    is_up: Callable[[NodeId], bool]
+    unstable: Callable[[], Collection[NodeId]]
+    clock: Clock
+
+    def live(self, replica: Replica[Any]) -> list[NodeId]:
+        """Return the voters that have answered the leader lately: the longest log first, then the greatest name."""
+        peers = replica.status().peers
+        voters = [node for node in replica.voters if node in peers and self.is_up(node)]
+        live = [node for node in voters if peers[node].answered_within(LIVE_S)]
+        return sorted(live, key=lambda node: (peers[node].match_index, node), reverse=True)
+
+    async def ask(self, nodes: Collection[NodeId], readiness_timeout_s: float = ASK_S) -> dict[NodeId, Answer]:
+        """Ask all ``nodes`` in parallel."""
+        now = self.clock.now()
+        checks, reports = await asyncio.gather(
+            asyncio.gather(*(self._failed_checks(node, now + readiness_timeout_s) for node in nodes)),
+            asyncio.gather(*(self._report(node, now + ASK_S) for node in nodes)),
+        )
+        return dict(zip(nodes, map(Answer, checks, reports), strict=True))
+
+    async def _failed_checks(self, node: NodeId, deadline: float) -> Collection[str] | None:
+        member = self.directory.find(node)
+        return None if member is None else await failed_checks(self.call, member.rest, deadline)
+
+    async def _report(self, node: NodeId, deadline: float) -> NodeReport | None:
+        try:
+            return await self.ask_for_report(node, deadline)
+        except DkvError:
+            return None
+
+    def candidates(
+        self, replica: Replica[Any], nodes: Collection[NodeId], answers: Mapping[NodeId, Answer]
+    ) -> list[Candidate]:
+        """Describe the ``nodes`` as successors in the replica's group, in the given order."""
+        caught_up = replica.status().caught_up
+        return [self._candidate(node, answers.get(node, Answer()), is_caught_up=node in caught_up) for node in nodes]
+
+    def _candidate(self, node: NodeId, answer: Answer, *, is_caught_up: bool) -> Candidate:
+        failed = answer.failed_checks or ()
+        report = answer.report or NodeReport("", True, {}, {})
+        return Candidate(
+            node,
+            has_answered=answer != Answer(),
+            is_staying="running" not in failed and not self.membership.is_being_removed(node),
+            is_caught_up=is_caught_up,
+            has_disk_space="disk" not in failed and report.is_fit,  # A report does not say why a node is unfit.
+            cut_links=len(report.cut),
+            is_steady=not (report.is_slow or report.had_cut_link or node in self.unstable()),
+        )

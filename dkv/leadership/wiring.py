@@ -1,0 +1,112 @@
+"""Creates and connects one node's components that move leaderships.
+
+- ``transfers`` acts for an operator, and before a stop, a leave or the move of a replica. It asks the ``followers``.
+- ``low_disk`` moves the leadership of the home group (group 1) away from a disk that is nearly full.
+- ``link_monitor`` finds cut links, and ``cut_leader`` moves an unsharded cluster's leadership away from them.
+- ``slow_leader`` transfers the leaderships of a slow node, and resigns if its links are too full for a transfer.
+
+In a sharded cluster, ``dkv.placement.replicas`` plans the other transfers from the reports that this module serves.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+from dkv.cluster.autopilot_runner import AutopilotRunner
+from dkv.cluster.member_queries import Call
+from dkv.cluster.membership import Membership
+from dkv.cluster.slow_leader import SlowLeader
+from dkv.config import Config
+from dkv.directory import name_in
+from dkv.kv import features
+from dkv.leadership.followers import Followers
+from dkv.leadership.low_disk import LowDisk
+from dkv.leadership.transfers import Transfers
+from dkv.net.peers import Peers
+from dkv.placement.reports import NodeReport
+from dkv.raft.storage.space import Room
+from dkv.sharding.link_monitor import LinkMonitor
+from dkv.sharding.reconciler import Report
+from dkv.sharding.wiring import Sharding
+
+
+class Leadership:
+    """Owns the components. The node runs ``slow_leader`` and ``low_disk``, and the others start by themselves.
+
+    ``is_loaded`` says whether large requests wait at this node.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        sharding: Sharding,
+        membership: Membership,
+        pilot: AutopilotRunner,
+        peers: Peers,
+        *,
+        call: Call,
+        is_loaded: Callable[[], bool],
+        rng: random.Random,
+    ) -> None:
+        self._zone = config.zone
+        self._sharding = sharding
+        self._membership = membership
+        self._is_stopping = False
+        host = sharding.host
+        routing = sharding.routing
+        home = routing.home.replica
+        balancer = sharding.balancer
+        self.link_monitor = links = LinkMonitor(routing, balancer.wake)
+        followers = Followers(
+            directory=routing.directory,
+            membership=membership,
+            call=call,
+            ask_for_report=lambda node, deadline: routing.rpc.ask(node, Report(), NodeReport, deadline),
+            is_up=peers.is_up,
+            unstable=lambda: balancer.unstable,
+            clock=routing.clock,
+        )
+        self.transfers = Transfers(host, home, followers, routing.clock)
+        self.low_disk = LowDisk(host, home, self.transfers, pilot, routing.clock)
+        self.slow_leader = SlowLeader(
+            host,
+            home,
+            peers,
+            knows_notices=lambda node: name_in(node) not in membership.lagging(features.SLOWNESS_NOTICES),
+            may_lead=lambda: self.may_lead() and not links.cut,
+            had_cut_link=links.had_cut_lately,
+            is_loaded=is_loaded,
+            hands_over=config.on_slow_leader == "transfer",
+            resign_s=2 * config.raft_options.election_timeout_max_s,  # An election with one split vote.
+            clock=routing.clock,
+            rng=rng,
+        )
+        routing.rpc.serve(Report, self._report)
+        sharding.tasks.spawn(links.run())
+        sharding.tasks.spawn(balancer.run_unsharded(links))
+
+    def may_lead(self) -> bool:
+        """Whether this node has disk space, and is neither stopping nor leaving. Its peers learn that from reports."""
+        has_disk_space = self._sharding.host.space.room() is Room.ALL
+        return has_disk_space and not self._is_stopping and not self._membership.is_leaving
+
+    async def stop(self) -> None:
+        """Transfer all of this node's leaderships, and tell the peers from now on that it may not lead."""
+        self._is_stopping = True
+        await self.transfers.before_stop()
+
+    async def _report(self, request: Report, deadline: float) -> NodeReport:
+        links = self.link_monitor
+        reconciler = self._sharding.reconciler
+        return NodeReport(
+            zone=self._zone,
+            is_fit=self.may_lead(),
+            groups=reconciler.group_reports(),
+            load=self._sharding.load.rates,
+            is_slow=self.slow_leader.is_avoided(),
+            unreached=links.unreached(),
+            cut=links.cut,
+            new_replicas=reconciler.new_replicas(),
+            had_cut_link=links.had_cut_lately(),
+        )
