@@ -17,7 +17,7 @@ has read the row before it.
   node.
 - Level 6: a write may carry a mark of when its call began (``idempotency``), and the ids of a batch are packed
   (``id_runs``); segments of the log have a new layout. Nodes that support it tell each other their delays
-  (``dkv.raft.slowness``), also while the cluster is at a lower level.
+  (``dkv.leadership.slowness``), also while the cluster is at a lower level.
 - Level 7: a get may have an idempotency id, so that a repeated batch does not read again; asking again for a lock
   never shortens it (``locks``); increments, and sets that keep the time to live. Groups count keys and list folders for
   each other. A node gives the writes that it forwards transient ids (``idempotency``).

@@ -16,17 +16,18 @@ from collections.abc import Callable
 from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.member_queries import Call
 from dkv.cluster.membership import Membership
-from dkv.cluster.slow_leader import SlowLeader
 from dkv.config import Config
 from dkv.directory import name_in
 from dkv.kv import features
+from dkv.leadership.cut_leader import avoid_cut_links
 from dkv.leadership.followers import Followers
+from dkv.leadership.link_monitor import LinkMonitor
 from dkv.leadership.low_disk import LowDisk
+from dkv.leadership.slow_leader import SlowLeader
 from dkv.leadership.transfers import Transfers
 from dkv.net.peers import Peers
 from dkv.placement.reports import NodeReport
 from dkv.raft.storage.space import Room
-from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.reconciler import Report
 from dkv.sharding.wiring import Sharding
 
@@ -84,7 +85,8 @@ class Leadership:
         )
         routing.rpc.serve(Report, self._report)
         sharding.tasks.spawn(links.run())
-        sharding.tasks.spawn(balancer.run_unsharded(links))
+        if config.on_cut_link == "transfer":
+            sharding.tasks.spawn(avoid_cut_links(sharding, links))
 
     def may_lead(self) -> bool:
         """Whether this node has disk space, and is neither stopping nor leaving. Its peers learn that from reports."""

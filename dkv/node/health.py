@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from dkv.directory import name_in
-from dkv.raft.slowness import Slowness
+from dkv.leadership.slowness import Slowness
 from dkv.raft.status import Role
 from dkv.raft.storage.space import REFUSALS, Room
 from dkv.runtime.memory import format_size

@@ -35,6 +35,7 @@ from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_i
 from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotReady, Timeout
 from dkv.gossip.agent.views import MemberView
 from dkv.kv.state_machine import KeyValue
+from dkv.leadership.slowness import Cause, majority_trip_s
 from dkv.leadership.wiring import Leadership
 from dkv.net.peers import Peers
 from dkv.node.first_readiness import FirstReadiness
@@ -49,7 +50,6 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
-from dkv.raft.slowness import Cause, majority_trip_s
 from dkv.raft.status import ReplicaStatus
 from dkv.raft.storage.space import Disk, Room
 from dkv.runtime import logs

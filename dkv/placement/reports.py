@@ -58,7 +58,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
     ``is_fit``: whether it has room on its disk, and is neither stopping nor leaving.
     ``load``: the requests per second that it serves, by slot.
-    ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
+    ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.leadership.slowness``).
     ``unreached``: the voters to which its connection is down, whether or not they are running.
     ``cut``: the running voters to which its link is down in either direction (``cuts``).
     ``new_replicas``: for each group to which it is being added, its last log index and the bytes of a partial snapshot.

@@ -1,6 +1,6 @@
 """Tracks how long a node's latest disk commits took, and decides whether the disk counts as slow. Does no I/O.
 
-The ``Host`` commits in a thread while the disk is slow, and ``dkv.raft.slowness`` compares the times between nodes.
+The ``Host`` commits in a thread while the disk is slow, and ``dkv.leadership.slowness`` compares the nodes' times.
 
 A commit in a thread waits for the interpreter's lock after each system call, and then for the event loop. Beside a busy
 loop, one of 1 ms takes 30 or more. The thread is still worth having, since it lets reads pass large commits, but the

@@ -49,8 +49,8 @@ from dkv.raft.messages import (
     name_of,
 )
 from dkv.raft.pacing import Pacing
+from dkv.raft.status import OverdueWrite
 from dkv.raft.storage.space import Disk, Room, Space, no_space
-from dkv.raft.stuck_leader import OverdueWrite
 from dkv.raft.threads import Threads
 from dkv.raft.turn_timer import TurnTimer
 from dkv.raft.waiters import Waiter, Waiters

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from dkv.raft.contracts import GroupId, NodeId
 
@@ -56,6 +56,19 @@ class PeerBacklog:
     node: NodeId
     remaining_bytes: int
     has_snapshot: bool
+
+
+class OverdueWrite(NamedTuple):
+    """A write in flight. It ``is_abandoned`` once it has timed out.
+
+    ``id`` is its idempotency id, which its retries share, or "" if it has none. ``key`` is its first key.
+    """
+
+    proposed_at: float
+    size_bytes: int
+    is_abandoned: bool
+    id: str
+    key: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,6 @@
 The table maps slots (hash classes of keys) to groups, and groups to nodes. The balancer collects the nodes' reports,
 asks ``dkv.placement.planner`` for the next table, and writes that table. Invariant: the table is written by
 compare-and-set, so a decision never overwrites a newer table than the one it was based on.
-
-A cluster with one group has no table, and writing one would shard it. There the balancer only moves the leadership away
-from cut links, and asks for reports only while some link is in doubt.
 """
 
 from __future__ import annotations
@@ -26,12 +23,11 @@ from dkv.placement import orders, planner
 from dkv.placement import slots as shares
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
-from dkv.placement.replicas import Shift, urgent_handover
+from dkv.placement.replicas import Shift
 from dkv.placement.reports import ClusterReport, NodeReport, ReportTracker
 from dkv.placement.table import Table
 from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
-from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.reconciler import STEP_S, HandOver, Report
 from dkv.sharding.routing import Routing
 from dkv.sharding.tasks import Bell, outcomes, successes
@@ -107,25 +103,6 @@ class Balancer:
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(POLL_INTERVAL_S)
 
-    async def run_unsharded(self, links: LinkMonitor) -> None:
-        """Take the place of ``run`` until the cluster is sharded."""
-        while self._avoids_cuts and not self._routing.table.version:
-            if self._home.replica.leadership.can_serve_reads and (links.has_doubts or self.unstable):
-                try:
-                    await self._poll_unsharded()
-                except DkvError as error:
-                    log.info("could not transfer leadership to work around a broken link between nodes: %s", error)
-            await asyncio.sleep(POLL_INTERVAL_S)
-
-    async def _poll_unsharded(self) -> None:
-        report = await self._cluster_report()
-        self._unstable = report.unstable
-        shift = urgent_handover(tables.unsharded(report.members, self._routing.me), report)
-        now = self._clock.now()
-        if shift is not None and now >= self._hand_over_at:
-            log.warning("moving the leadership to %s, because %s", name_in(shift.target or ""), shift.reason)
-            await self._try_handover(shift, now)
-
     async def reports(self, timeout_s_max: float = REPORT_TIMEOUT_S) -> dict[NodeId, NodeReport]:
         """Ask all members for their reports, and return those that arrive in time."""
         ask = self._routing.rpc.ask
@@ -145,14 +122,15 @@ class Balancer:
             self._unstable = ()
         return self._tracker
 
-    async def _cluster_report(self) -> ClusterReport:
+    async def cluster_report(self) -> ClusterReport:
+        """As home's leader, collect the nodes' reports, and update ``unstable``."""
         reports = await self.reports()
         report = self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
+        self._unstable = report.unstable
         return report if self._avoids_cuts else replace(report, cuts=())
 
     async def _poll(self) -> None:
-        report = await self._cluster_report()
-        self._unstable = report.unstable
+        report = await self.cluster_report()
         async with self._editing:
             now = self._clock.now()
             if minds_load := now >= self._load_at:
@@ -177,10 +155,7 @@ class Balancer:
     async def _hand_over(self, shift: Shift, deadline: float, *, drains: bool = False) -> None:
         assert shift.target is not None, "a leadership transfer has no target"
         request = HandOver(shift.group, shift.target, drains)
-        if self._routing.table.version:
-            await self._routing.ask(request, type(None), deadline)
-        else:  # Without a table, no other node could be tried.
-            await self._routing.rpc.ask(self._routing.me, request, type(None), deadline)
+        await self._routing.ask(request, type(None), deadline)
 
     async def _write(self, table: Table, deadline: float) -> None:
         before = self._routing.table
@@ -233,7 +208,7 @@ class Balancer:
             with steps() as progress:
                 await self._move_slots(sorted(set(order.slots)), group, deadline, progress)
             return
-        report = await self._cluster_report()
+        report = await self.cluster_report()
         async with self._editing:
             shift = orders.shift_of(routing.table, report, order)
             edit = planner.with_handover if order.leader else planner.with_shift
@@ -259,7 +234,7 @@ class Balancer:
                 await self._until(lambda: routing.table.move is None, "A slot", deadline)
                 if not (slots := [slot for slot in slots if routing.table.slots[slot] != group]):
                     return
-                report = await self._cluster_report()
+                report = await self.cluster_report()
                 async with self._editing:
                     if routing.table.move is None and routing.table.slots[slots[0]] != group:
                         move = shares.move_of(routing.table, report, slots, group, orders.BY_HAND)

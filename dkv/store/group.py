@@ -26,8 +26,8 @@ from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
 from dkv.raft.read_index import NO_LEADER_RETRY_S
+from dkv.raft.status import OverdueWrite
 from dkv.raft.storage.space import Room
-from dkv.raft.stuck_leader import OverdueWrite
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
 from dkv.slots import HOME

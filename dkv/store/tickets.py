@@ -13,7 +13,7 @@ from dkv.kv.commands import Code, Command, Result, Row, text_of
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
-from dkv.raft.stuck_leader import OverdueWrite
+from dkv.raft.status import OverdueWrite
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Inspector, InspectReply, ReadReply, elsewhere
 from dkv.store.quota import Quota, grows

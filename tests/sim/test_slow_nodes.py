@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.raft.slowness import HandsOver, Report, Samples, SlownessDetector, cpu_wait_s
+from dkv.leadership.slowness import HandsOver, Report, Samples, SlownessDetector, cpu_wait_s
 from tests.sim.clients import Reply
 from tests.sim.world import World
 from tests.tiers import scaled
@@ -11,7 +11,7 @@ QUOTA_PERIOD_S, QUOTA_S = 0.1, 0.01
 
 
 class SlowWorld(World):
-    """Does for each node what ``dkv.cluster.slow_leader`` does."""
+    """Does for each node what ``dkv.leadership.slow_leader`` does."""
 
     def __init__(self, seed):
         super().__init__(seed, "tcp")

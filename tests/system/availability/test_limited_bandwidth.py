@@ -20,7 +20,7 @@ from dkv.cli import commands
 from dkv.cli.cluster import _leave, _remove
 from dkv.client import Client
 from dkv.errors import DkvError
-from dkv.raft.stuck_leader import CONFIRM_S, STUCK_S
+from dkv.leadership.stuck_leader import CONFIRM_S, STUCK_S
 from tests.system.commands import SMALL_FILE, dkv
 from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from dkv.cluster import slow_leader
+from dkv.leadership import slow_leader
 from dkv.raft.contracts import GroupId, NodeId
 from tests.sim.shards.links import Frames, Link, Links
 from tests.sim.shards.members.process import MemberProcess

@@ -4,17 +4,16 @@ import random
 
 import pytest
 
-from dkv.raft.status import PeerProgress
-from dkv.raft.stuck_leader import (
+from dkv.leadership.stuck_leader import (
     CONFIRM_S,
     OVERLOAD_S,
     RECOVERED_S,
     LinkComparison,
-    OverdueWrite,
     ResignationRule,
     can_be_replaced,
     stuck_since,
 )
+from dkv.raft.status import OverdueWrite, PeerProgress
 
 
 def abandoned(at, size_bytes=100, id="", key=None):

@@ -6,7 +6,7 @@ A link to a dead node is down too, and a link that is only slow answers no ping 
 - the peer answers no ping of this node;
 - the peer is running, which usually means that it answers the pings of other nodes.
 
-``dkv.sharding.link_monitor`` sends the pings.
+``dkv.leadership.link_monitor`` sends the pings.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Measures this node's delays, exchanges them with its peers, and hands leaderships over while the node is slow.
+"""Measures this node's delays, exchanges them with its peers, and transfers its leaderships while the node is slow.
 
-``dkv.raft.slowness`` makes the decisions, and ``dkv.raft.stuck_leader`` those for a link that is too full for a
-handover. The messages between nodes (*notices*) travel on the Raft links, and are sent only to nodes whose version
-understands them.
+``slowness`` makes the decisions, and ``stuck_leader`` those for a link that is too full for a transfer. The messages
+between nodes (*notices*) travel on the Raft links, and are sent only to nodes whose version understands them.
 """
 
 from __future__ import annotations
@@ -19,13 +18,24 @@ import msgspec
 
 from dkv.directory import name_in
 from dkv.errors import DkvError
+from dkv.leadership import slowness, stuck_leader
+from dkv.leadership.slowness import (
+    Chosen,
+    Delays,
+    HandsOver,
+    Notice,
+    Report,
+    Resigned,
+    Samples,
+    Slowness,
+    SlownessDetector,
+)
 from dkv.net.frames import LINK_GROUP
 from dkv.net.peers import Peers
-from dkv.raft import slowness, stuck_leader
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
-from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Resigned, Samples, Slowness, SlownessDetector
+from dkv.raft.status import OverdueWrite
 from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
@@ -156,7 +166,7 @@ class SlowLeader:
 
         A group that cannot elect without this node is left out.
         """
-        overdue: list[stuck_leader.OverdueWrite] = []
+        overdue: list[OverdueWrite] = []
         followers: set[NodeId] = set()
         round_trip_s = 0.0
         for replica in self._host.leaders():

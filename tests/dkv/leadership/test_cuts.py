@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.placement.cuts import CutDetector
+from dkv.leadership.cuts import CutDetector
 
 ROUNDS = {
     "c": (True, True, True),  # The connection is down, the ping is unanswered, and the peer is running.

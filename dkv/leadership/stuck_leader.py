@@ -15,11 +15,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import Final
 
 from dkv.raft.contracts import NodeId
 from dkv.raft.election import is_majority
-from dkv.raft.status import PeerProgress
+from dkv.raft.status import OverdueWrite, PeerProgress
 from dkv.runtime.clock import NEVER
 
 OVERDUE_S: Final = 0.5
@@ -57,19 +57,6 @@ FULL_GAP_S: Final = 1.5
 
 FASTER_FOR_S: Final = 4.5
 """How long a peer's link must be faster without a break. By then, both measurements began after the link got full."""
-
-
-class OverdueWrite(NamedTuple):
-    """A write in flight. It ``is_abandoned`` once it has timed out.
-
-    ``id`` is its idempotency id, which its retries share, or "" if it has none. ``key`` is its first key.
-    """
-
-    proposed_at: float
-    size_bytes: int
-    is_abandoned: bool
-    id: str
-    key: str
 
 
 def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:

@@ -1,7 +1,7 @@
 """Finds this node's cut links, for placement, ``/status`` and ``/readyz``. It runs at every node, sharded or not.
 
 A voter is *suspect* if a connection to or from it is down, or if it does not answer this node as a leader. The monitor
-pings each suspect, both directly and through other nodes, as SWIM does. ``dkv.placement.cuts`` judges the answers. In
+pings each suspect, both directly and through other nodes, as SWIM does. ``dkv.leadership.cuts`` judges the answers. In
 a healthy cluster nothing is sent.
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 
 from dkv.directory import name_in
 from dkv.errors import Unimplemented
-from dkv.placement.cuts import DISCONNECTED_S, CutDetector
+from dkv.leadership.cuts import DISCONNECTED_S, CutDetector
 from dkv.placement.flapping import FlapDamper
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.routing import Routing

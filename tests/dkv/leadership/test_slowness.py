@@ -3,9 +3,7 @@
 import msgspec
 import pytest
 
-from dkv.placement.flapping import HOLD_S
-from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
-from dkv.raft.slowness import (
+from dkv.leadership.slowness import (
     HANDOVER_INTERVAL_S,
     TOLERATED_S,
     Cause,
@@ -19,6 +17,8 @@ from dkv.raft.slowness import (
     cpu_wait_s,
     neighbours,
 )
+from dkv.placement.flapping import HOLD_S
+from dkv.raft.flush_times import KEPT_S, SLOW_FOR_S, FlushTimes
 
 VOTERS = ("a", "b", "c")
 

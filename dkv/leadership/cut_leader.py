@@ -1,0 +1,42 @@
+"""Moves the leadership of an unsharded cluster away from a cut link.
+
+The rule is the planner's. But such a cluster has no placement table, and writing one would shard it, so the balancer
+does not run. The leader asks for reports only while some link is in doubt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from dkv.directory import name_in
+from dkv.errors import DkvError
+from dkv.leadership.link_monitor import LinkMonitor
+from dkv.placement.replicas import urgent_handover
+from dkv.placement.table import unsharded
+from dkv.runtime.clock import NEVER
+from dkv.sharding import balancer, reconciler
+from dkv.sharding.wiring import Sharding
+from dkv.slots import HOME
+
+log = logging.getLogger(__name__)
+
+
+async def avoid_cut_links(sharding: Sharding, links: LinkMonitor) -> None:
+    """Run until the cluster is sharded."""
+    routing = sharding.routing
+    retry_at = -NEVER
+    while not routing.table.version:
+        if routing.home.replica.leadership.can_serve_reads and (links.has_doubts or sharding.balancer.unstable):
+            try:
+                report = await sharding.balancer.cluster_report()
+                shift = urgent_handover(unsharded(report.members, routing.me), report)
+                now = routing.clock.now()
+                if shift is not None and now >= retry_at:
+                    log.warning("moving the leadership to %s, because %s", name_in(shift.target or ""), shift.reason)
+                    retry_at = now + balancer.HANDOVER_PAUSE_S  # This stays if the transfer fails.
+                    await sharding.host.transfer(HOME, shift.target, now + reconciler.STEP_S)
+                    retry_at = now
+            except DkvError as error:
+                log.info("could not transfer leadership to work around a broken link between nodes: %s", error)
+        await asyncio.sleep(balancer.POLL_INTERVAL_S)
