@@ -263,7 +263,7 @@ def _remove(options: Options, name: str) -> None:
 @client_command("transfer")
 @click.argument("name", required=False)
 def _transfer(options: Options, name: str | None) -> None:
-    """Transfer leadership to the node NAME, or to the most up-to-date one.
+    """Transfer leadership to the node NAME, or to the healthiest follower.
 
     \b
     Example:

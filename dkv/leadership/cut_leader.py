@@ -12,7 +12,7 @@ import logging
 from dkv.directory import name_in
 from dkv.errors import DkvError
 from dkv.leadership.link_monitor import LinkMonitor
-from dkv.placement.replicas import urgent_handover
+from dkv.placement.replicas import urgent_transfer
 from dkv.placement.table import unsharded
 from dkv.runtime.clock import NEVER
 from dkv.sharding import balancer, reconciler
@@ -30,11 +30,11 @@ async def avoid_cut_links(sharding: Sharding, links: LinkMonitor) -> None:
         if routing.home.replica.leadership.can_serve_reads and (links.has_doubts or sharding.balancer.unstable):
             try:
                 report = await sharding.balancer.cluster_report()
-                shift = urgent_handover(unsharded(report.members, routing.me), report)
+                shift = urgent_transfer(unsharded(report.members, routing.me), report)
                 now = routing.clock.now()
                 if shift is not None and now >= retry_at:
                     log.warning("moving the leadership to %s, because %s", name_in(shift.target or ""), shift.reason)
-                    retry_at = now + balancer.HANDOVER_PAUSE_S  # This stays if the transfer fails.
+                    retry_at = now + balancer.TRANSFER_PAUSE_S  # This stays if the transfer fails.
                     await sharding.host.transfer(HOME, shift.target, now + reconciler.STEP_S)
                     retry_at = now
             except DkvError as error:

@@ -22,13 +22,13 @@ from dkv.leadership import slowness, stuck_leader
 from dkv.leadership.slowness import (
     Chosen,
     Delays,
-    HandsOver,
     Notice,
     Report,
     Resigned,
     Samples,
     Slowness,
     SlownessDetector,
+    SlowTransfer,
 )
 from dkv.net.frames import LINK_GROUP
 from dkv.net.peers import Peers
@@ -67,7 +67,7 @@ class SlowLeader:
 
     ``home`` is the replica of the home group, whose voters are the cluster's members. ``knows_notices(node)`` says
     whether that node's version understands notices. ``may_lead`` and ``had_cut_link`` go into this node's reports, and
-    ``is_loaded`` says whether large requests wait here. If ``hands_over`` is false, slowness is only reported.
+    ``is_loaded`` says whether large requests wait here. If ``may_transfer`` is false, slowness is only reported.
     ``resign_s`` is how long a leader that resigns keeps its sending links closed.
     """
 
@@ -81,7 +81,7 @@ class SlowLeader:
         may_lead: Callable[[], bool],
         had_cut_link: Callable[[], bool],
         is_loaded: Callable[[], bool],
-        hands_over: bool,
+        may_transfer: bool,
         resign_s: float,
         clock: Clock,
         rng: random.Random,
@@ -93,7 +93,7 @@ class SlowLeader:
         self._may_lead = may_lead
         self._had_cut_link = had_cut_link
         self._is_loaded = is_loaded
-        self._hands_over = hands_over
+        self._may_transfer = may_transfer
         self._resign_s = resign_s
         self._clock = clock
         self._rng = rng
@@ -104,8 +104,8 @@ class SlowLeader:
         """The peers that learn of this node's resignation once its link to them is up again."""
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
-        self.handovers = 0
-        """How many leaderships this process has handed over because it was slow."""
+        self.transfers = 0
+        """How many leaderships this process has transferred because it was slow."""
         host.channels[CHANNEL] = self
 
     @property
@@ -118,10 +118,10 @@ class SlowLeader:
 
     def is_avoided(self) -> bool:
         """Whether the balancer must not give this node a leadership."""
-        return self._hands_over and self._detector.is_avoided(self._clock.now())
+        return self._may_transfer and self._detector.is_avoided(self._clock.now())
 
     def announce_choice(self, node: NodeId) -> None:
-        """Tell ``node`` that an operator wants it to lead, so that it does not hand over again if it is slow."""
+        """Tell ``node`` that an operator wants it to lead, so that it does not transfer it back if it is slow."""
         if node == self._home.me:
             self._detector.receive(node, Chosen(), self._clock.now())
         else:
@@ -151,7 +151,7 @@ class SlowLeader:
             now = self._clock.now()
             self._comparison.count(self._peers.delivered_bytes(), now)
             self._observe(samples, now)
-            if not self._hands_over:
+            if not self._may_transfer:
                 continue
             self._notify_of_resignation()
             self._resign_if_stuck(samples, now)
@@ -159,7 +159,7 @@ class SlowLeader:
                 continue
             for replica in self._host.leaders():
                 if found := self._detector.successor(replica.group, replica.voters, replica.status().caught_up, now):
-                    spawn(self._hand_over(replica.group, found))
+                    spawn(self._transfer_leadership(replica.group, found))
 
     def _resign_if_stuck(self, samples: Samples, now: float) -> None:
         """Close the links to the followers, which take that for the leader's death, and elect another.
@@ -226,12 +226,12 @@ class SlowLeader:
         if (inquiry := self._detector.inquiry(samples, voters, now, leads=bool(led))) is not None:
             if inquiry.measures:
                 self._peers.measure()
-            # Only a handover is worth a ping on every link of every peer.
+            # Only a transfer is worth a ping on every link of every peer.
             report = self._report(samples, asks=True, measures=inquiry.measures and bool(led))
             for node in set(slowness.neighbours(self._home.me, voters)).union(*(each.voters for each in led)):
                 self._send(node, report)
         if (found := self.slowness) is not None and before is None:
-            stays = ". It keeps the leadership: an operator has chosen it, or the last handover did not help"
+            stays = ". It keeps the leadership: an operator has chosen it, or the last transfer did not help"
             why = found.describe(name_in(found.peer))
             log.warning("this node is slow: %s%s", why, stays if self._detector.is_tolerated(now) else "")
         elif found is None and before is not None:
@@ -245,15 +245,15 @@ class SlowLeader:
         if self._peers.is_up(node) and self._knows_notices(node):
             self._peers.send(node, [(CHANNEL, msgspec.msgpack.encode(notice))])
 
-    async def _hand_over(self, group: GroupId, found: Slowness) -> None:
+    async def _transfer_leadership(self, group: GroupId, found: Slowness) -> None:
         if all(replica.group != group for replica in self._host.leaders()):
             return
         name = name_in(found.peer)
-        self._send(found.peer, HandsOver(found.cause))
+        self._send(found.peer, SlowTransfer(found.cause))
         try:
             await self._host.transfer(group, found.peer, self._clock.now() + TRANSFER_S)
         except DkvError as error:
             log.warning("this slow node could not hand group %d over to %s: %s", group, name, error)
         else:
-            self.handovers += 1
+            self.transfers += 1
             log.warning("this slow node has handed group %d over to %s: %s", group, name, found.describe(name))

@@ -1,4 +1,4 @@
-"""Decides whether a node is much slower than its peers, and to which of them it hands its leaderships.
+"""Decides whether a node is much slower than its peers, and to which of them it transfers its leaderships.
 
 Every node measures three causes of slow commits that do not depend on its role: disk flushes, network round trips, and
 waiting for a CPU. From these it estimates how long a commit would take if it led, and the same for each peer that
@@ -40,7 +40,7 @@ at twice the rate.
 
 LOADED_SHARE: Final = 0.1
 """While large requests wait at a node, only this share of the time counts towards ``CONFIRM_S``. The node's flushes
-then wait for its own work, and a handover would only move that work.
+then wait for its own work, and a transfer would only move that work.
 """
 
 OWN_QUEUE_S: Final = 1.0
@@ -71,16 +71,16 @@ TRIP_DECAY: Final = 0.9
 NEIGHBOURS: Final = 4
 """How many voters a node compares itself with, besides those of the groups that it leads."""
 
-HANDOVER_INTERVAL_S: Final = 10.0
-"""The least time between two attempts of one node to hand over one group. Each attempt holds up the group's writes."""
+TRANSFER_INTERVAL_S: Final = 10.0
+"""The least time between two attempts of one node to transfer one group. Each attempt holds up the group's writes."""
 
 FOLLOWED_S: Final = 3.0
 """If a node turns slow within this time of taking over from a peer that was slow for the same cause, the cause is the
-load of leading, and another handover would not help. It takes about a second to notice slowness.
+load of leading, and another transfer would not help. It takes about a second to notice slowness.
 """
 
 TOLERATED_S: Final = 600.0
-"""How long a slow node keeps its leaderships if the last handover did not help, or if an operator made it the leader
+"""How long a slow node keeps its leaderships if the last transfer did not help, or if an operator made it the leader
 while it was already slower.
 """
 
@@ -223,7 +223,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
     had_cut_link: bool = False
 
 
-class HandsOver(msgspec.Struct, frozen=True, array_like=True, tag=2):
+class SlowTransfer(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Tells the receiver that it is given a leadership because the sender is slow."""
 
     cause: Cause
@@ -237,7 +237,7 @@ class Resigned(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Tells the receiver that the sender was stuck as a leader, and has resigned (``stuck_leader``)."""
 
 
-Notice = Report | HandsOver | Chosen | Resigned
+Notice = Report | SlowTransfer | Chosen | Resigned
 
 
 class Inquiry(NamedTuple):
@@ -252,7 +252,7 @@ def neighbours(me: NodeId, voters: Collection[NodeId]) -> list[NodeId]:
 
 
 class SlownessDetector:
-    """One node's view of whether it is slow, and its rules against handing over too often.
+    """One node's view of whether it is slow, and its rules against transferring too often.
 
     The caller passes in the peers' notices, calls ``observe`` and ``inquiry`` for each sample, and then ``successor``
     for each group that the node leads. Times are in seconds on the node's clock.
@@ -284,7 +284,7 @@ class SlownessDetector:
         if isinstance(notice, Report):
             self._reports[sender] = (now, notice)
             self._has_new_reports = True
-        elif isinstance(notice, HandsOver):
+        elif isinstance(notice, SlowTransfer):
             self._inherited = notice.cause, now + FOLLOWED_S
         elif isinstance(notice, Chosen) and self._latest is not None:
             self._tolerated = self._latest, now + TOLERATED_S
@@ -365,10 +365,10 @@ class SlownessDetector:
     def successor(
         self, group: GroupId, voters: Collection[NodeId], caught_up: Collection[NodeId], now: float
     ) -> Slowness | None:
-        """Decide whether to hand the group over now. If so, record the attempt and return the reason, whose ``peer`` is
+        """Decide whether to transfer the group now. If so, record the attempt and return the reason, whose ``peer`` is
         the successor; otherwise return None.
         """
-        is_too_soon = now - self._tried_at.get(group, -NEVER) < HANDOVER_INTERVAL_S
+        is_too_soon = now - self._tried_at.get(group, -NEVER) < TRANSFER_INTERVAL_S
         if self.slowness is None or self.is_tolerated(now) or is_too_soon:
             return None
         reports = {node: report for node, (_, report) in self._reports.items() if report.can_lead and node in caught_up}

@@ -78,7 +78,7 @@ class Leadership:
             may_lead=lambda: self.may_lead() and not links.cut,
             had_cut_link=links.had_cut_lately,
             is_loaded=is_loaded,
-            hands_over=config.on_slow_leader == "transfer",
+            may_transfer=config.on_slow_leader == "transfer",
             resign_s=2 * config.raft_options.election_timeout_max_s,  # An election with one split vote.
             clock=routing.clock,
             rng=rng,

@@ -475,7 +475,7 @@ class NodeOperations:
             failed_handshakes=None if certificates is None else certificates.refusals,
             troubles={code: code in found for code in CODES},
             slow={cause.value: slowness is not None and slowness.cause is cause for cause in Cause},
-            slow_leader_transfers=components.leadership.slow_leader.handovers,
+            slow_leader_transfers=components.leadership.slow_leader.transfers,
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
             peer_link_down=_links_down(components),
             gossip=gossip,
@@ -604,7 +604,7 @@ def _speed(components: Components) -> dict[str, Any]:
         "flush_s": round(delays.flush_s, 6),
         "majority_round_trip_s": round(trip_s, 6) if math.isfinite(trip_s) else None,
         "cpu_wait_s": round(delays.cpu_wait_s, 6),
-        "transfers": slow_leader.handovers,
+        "transfers": slow_leader.transfers,
         "avoided": slow_leader.is_avoided(),
     }
 

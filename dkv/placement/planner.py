@@ -25,20 +25,20 @@ DECISIONS_MAX: Final = 16
 
 class Plan(NamedTuple):
     """The planner's result. If ``table`` differs from the current table, the caller writes it with the next version.
-    The caller then carries out the leadership transfer ``handover``, if there is one.
+    The caller then carries out the ``transfer`` of a leadership, if there is one.
     """
 
     table: Table
-    handover: Shift | None = None
+    transfer: Shift | None = None
 
 
 def plan(
-    table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, hands_over: bool = True
+    table: Table, picture: ClusterReport, *, minds_load: bool = False, moves: bool = True, may_transfer: bool = True
 ) -> Plan:
     """Plan the next step: record finished changes, create and repair groups, and balance replicas, slots and leaders.
 
-    ``minds_load``: whether to look for hot slots this time. ``moves`` and ``hands_over``: whether slots and leaderships
-    may move now.
+    ``minds_load``: whether to look for hot slots this time. ``moves`` and ``may_transfer``: whether slots and
+    leaderships may move now.
     """
     was_moving = table.move is not None or not moves  # Leave a gap between two moves, in which prefixes can be deleted.
     table = _with_new_groups(_observe(table, picture), picture)
@@ -51,15 +51,15 @@ def plan(
             table = with_shift(table, shift, picture)
         if not was_moving and (move := shares.even(table, picture) or (minds_load and shares.cool(table, picture))):
             table = with_move(table, move, picture)
-    handover = replicas.handover(table, picture)
-    is_busy = handover or was_moving or table.move or _is_changing(table) or not (is_led and picture.is_calm)
+    transfer = replicas.due_transfer(table, picture)
+    is_busy = transfer or was_moving or table.move or _is_changing(table) or not (is_led and picture.is_calm)
     is_steady = is_led and not _is_changing(table)
-    if handover and hands_over and (is_steady or replicas.urgent_handover(table, picture)):
-        table = with_handover(table, handover, picture)
+    if transfer and may_transfer and (is_steady or replicas.urgent_transfer(table, picture)):
+        table = with_transfer(table, transfer, picture)
     else:
-        handover = None
+        transfer = None
     is_settled = not is_busy and picture.is_level
-    return Plan(replace(table, settled_for=tuple(picture.members) if is_settled else ()), handover)
+    return Plan(replace(table, settled_for=tuple(picture.members) if is_settled else ()), transfer)
 
 
 def _is_changing(table: Table) -> bool:
@@ -129,7 +129,7 @@ def with_shift(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     return _with_decision(table, f"{verb} a replica of group {shift.group}{_from_to(shift)}", shift.reason, picture)
 
 
-def with_handover(table: Table, shift: Shift, picture: ClusterReport) -> Table:
+def with_transfer(table: Table, shift: Shift, picture: ClusterReport) -> Table:
     after = replace(table.groups[shift.group], version=table.version + 1)
     table = replace(table, groups=table.groups | {shift.group: after})
     return _with_decision(table, f"move the leadership of group {shift.group}{_from_to(shift)}", shift.reason, picture)

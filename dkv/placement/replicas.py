@@ -115,7 +115,7 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
     """
     led = _led_counts(table, picture)
     held = _replica_counts(table, picture)
-    if not picture.is_level or handover(table, picture):
+    if not picture.is_level or due_transfer(table, picture):
         return None
     for shift in shifts:
         leader = picture.groups[shift.group].leader
@@ -126,9 +126,9 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
     return None
 
 
-def handover(table: Table, picture: ClusterReport) -> Shift | None:
+def due_transfer(table: Table, picture: ClusterReport) -> Shift | None:
     """Return a leadership transfer that is due, or None. Urgent ones come before those that even out the counts."""
-    if urgent := urgent_handover(table, picture):
+    if urgent := urgent_transfer(table, picture):
         return urgent
     if not table.settings.balance:
         return None
@@ -140,7 +140,7 @@ def handover(table: Table, picture: ClusterReport) -> Shift | None:
     return _shift_to_even_out(picture.able, _led_counts(table, picture).__getitem__, shifts)
 
 
-def urgent_handover(table: Table, picture: ClusterReport) -> Shift | None:
+def urgent_transfer(table: Table, picture: ClusterReport) -> Shift | None:
     """Return a transfer away from a leader that is leaving, is short of disk or has a cut link, or None.
 
     Because of links, a leadership moves only to a node with fewer cuts, so the transfers end. Home's moves first, since

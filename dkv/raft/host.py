@@ -454,7 +454,7 @@ class Host:
         await self._ask(group, "removal of a voter", deadline, partial(self._groups[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
-        """Hand the group's leadership over, and return when another leader is known.
+        """Transfer the group's leadership, and return when another leader is known, which need not be ``target``.
 
         With ``drains``, it waits for the entries in flight until the deadline, and otherwise for an election timeout.
         All writes are held meanwhile, so only an operator's transfer does that.

@@ -352,7 +352,7 @@ class _Transfer:
     sent: bool = False
 
 
-class Handover:
+class LeadershipTransfer:
     """Transfers the leadership (thesis §3.10): lets a voter catch up, sends it TimeoutNow, and waits for its victory.
 
     One transfer runs at a time. Meanwhile the replica holds proposals back, because under load no voter would ever

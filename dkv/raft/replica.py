@@ -24,7 +24,7 @@ from dkv.raft.election import Candidate
 from dkv.raft.follower import Follower
 from dkv.raft.freshness import Freshness
 from dkv.raft.guard import Guard
-from dkv.raft.leader import Handover, Leader, Proposals
+from dkv.raft.leader import Leader, LeadershipTransfer, Proposals
 from dkv.raft.library import Library, LibraryMessage
 from dkv.raft.link_rate import LinkRate
 from dkv.raft.log import Log
@@ -255,7 +255,7 @@ class Replica(Generic[M]):
         self.voter_changes = Changes(
             me, self.log, self._library, self._learners, options, self.leadership.progress, self._finish
         )
-        self._handover = Handover(self._library, options, self._finish)
+        self._leadership_transfer = LeadershipTransfer(self._library, options, self._finish)
 
     @property
     def machine(self) -> M:
@@ -407,7 +407,7 @@ class Replica(Generic[M]):
         Until the clock time ``drain_until``, the transfer waits for the entries in flight to be committed.
         """
         if self._library.is_leader:
-            self._handover.begin(target, self.log.voters, self.me, ticket, self._clock.now(), drain_until)
+            self._leadership_transfer.begin(target, self.log.voters, self.me, ticket, self._clock.now(), drain_until)
         else:
             self._finish(ticket, self._not_leading())
 
@@ -438,7 +438,7 @@ class Replica(Generic[M]):
                 self._library.connected(node)
         if self._library.is_leader:
             self.voter_changes.step(now)
-            if not self._handover.is_pending:
+            if not self._leadership_transfer.is_pending:
                 self._proposals.hand_over()
         has_led = self._library.is_leader
         self._library.tick(applies=not defers)
@@ -447,9 +447,9 @@ class Replica(Generic[M]):
         elif has_led:  # No majority has answered. A pre-vote tells the followers that still hear this replica.
             self._candidate.elections.deadline = now
         is_committed = self._library.commit_index >= self.log.last_index
-        if self._handover.is_pending and not is_committed:
-            self._handover.wait_for_queue(self.status().caught_up, now)
-        self._handover.step(now, is_committed=is_committed)
+        if self._leadership_transfer.is_pending and not is_committed:
+            self._leadership_transfer.wait_for_queue(self.status().caught_up, now)
+        self._leadership_transfer.step(now, is_committed=is_committed)
         self._read_step(now)
         if not self.state.catch_up.is_empty:
             self.voter_changes.note_snapshots(self.state.catch_up.sent_share, now)
@@ -539,7 +539,7 @@ class Replica(Generic[M]):
     @property
     def _is_reconfiguring(self) -> bool:
         """Whether a leadership transfer or a change of voters is in progress, or there are learners."""
-        return self._handover.is_pending or self.voter_changes.is_pending or not self._learners.is_empty
+        return self._leadership_transfer.is_pending or self.voter_changes.is_pending or not self._learners.is_empty
 
     def _read_step(self, now: float) -> None:
         leading = self._library.is_leader

@@ -42,7 +42,7 @@ REPORT_TIMEOUT_S: Final = 0.5
 """How long the nodes have to send their reports."""
 LOAD_CHECK_INTERVAL_S: Final = 10.0
 """The interval between two checks for hot slots."""
-HANDOVER_PAUSE_S: Final = 5.0
+TRANSFER_PAUSE_S: Final = 5.0
 """The pause after a failed transfer of leadership, since each attempt holds up the group's writes."""
 
 Enable = Callable[[Sequence[Command], float], Awaitable[None]]
@@ -74,7 +74,7 @@ class Balancer:
         self._tracker = ReportTracker(failed_after_s)
         self._term = 0
         self._unstable: Collection[NodeId] = ()
-        self._busy_until = self._hand_over_at = float("-inf")
+        self._busy_until = self._transfer_at = float("-inf")
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
         self.announce_choice: Callable[[NodeId], None] = lambda node: None
@@ -140,19 +140,19 @@ class Balancer:
                 report,
                 minds_load=minds_load,
                 moves=not self._slot_orders,
-                hands_over=now >= self._hand_over_at,
+                may_transfer=now >= self._transfer_at,
             )
             await self._write(plan.table, now + STEP_S)
-        if plan.handover is not None:
-            await self._try_handover(plan.handover, now)
+        if plan.transfer is not None:
+            await self._try_transfer(plan.transfer, now)
 
-    async def _try_handover(self, shift: Shift, now: float) -> None:
+    async def _try_transfer(self, shift: Shift, now: float) -> None:
         """If this raises, the next attempt has to wait."""
-        self._hand_over_at = now + HANDOVER_PAUSE_S
-        await self._hand_over(shift, now + STEP_S)
-        self._hand_over_at = now
+        self._transfer_at = now + TRANSFER_PAUSE_S
+        await self._transfer_leadership(shift, now + STEP_S)
+        self._transfer_at = now
 
-    async def _hand_over(self, shift: Shift, deadline: float, *, drains: bool = False) -> None:
+    async def _transfer_leadership(self, shift: Shift, deadline: float, *, drains: bool = False) -> None:
         assert shift.target is not None, "a leadership transfer has no target"
         request = HandOver(shift.group, shift.target, drains)
         await self._routing.ask(request, type(None), deadline)
@@ -211,11 +211,11 @@ class Balancer:
         report = await self.cluster_report()
         async with self._editing:
             shift = orders.shift_of(routing.table, report, order)
-            edit = planner.with_handover if order.leader else planner.with_shift
+            edit = planner.with_transfer if order.leader else planner.with_shift
             await self._write(edit(routing.table, shift, report), deadline)
         if order.leader:
             self.announce_choice(shift.target or "")
-            await self._hand_over(shift, deadline, drains=True)
+            await self._transfer_leadership(shift, deadline, drains=True)
             return
         await self._until(lambda: shift.target not in routing.table.groups[group].adding, "The replica", deadline)
         if (

@@ -77,7 +77,10 @@ class Report(Request, frozen=True):
 
 
 class HandOver(GroupRequest, frozen=True):
-    """Asks a group's leader to transfer its leadership to ``target``. An operator's transfer ``drains`` the queue."""
+    """Asks a group's leader to transfer its leadership to ``target``. An operator's transfer ``drains`` the queue.
+
+    The name of this class is part of the protocol.
+    """
 
     target: NodeId
     drains: bool = False
@@ -120,7 +123,7 @@ class Reconciler:
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
         routing.on_table.append(self._bell.ring)
-        routing.rpc.serve(HandOver, self._hand_over)
+        routing.rpc.serve(HandOver, self._transfer_leadership)
 
     async def run(self) -> None:
         while True:
@@ -208,7 +211,7 @@ class Reconciler:
             except DiskFull as error:
                 raise NoSpace(f"Cannot yet record that the replica is closed: {error}.") from None
 
-    async def _hand_over(self, request: HandOver, deadline: float) -> None:
+    async def _transfer_leadership(self, request: HandOver, deadline: float) -> None:
         local = self._routing.led(request.group)
         await self._host.transfer(local.id, request.target, deadline, drains=request.drains)
         if request.drains and local.replica.leader != request.target:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.leadership.slowness import HandsOver, Report, Samples, SlownessDetector, cpu_wait_s
+from dkv.leadership.slowness import Report, Samples, SlownessDetector, SlowTransfer, cpu_wait_s
 from tests.sim.clients import Reply
 from tests.sim.world import World
 from tests.tiers import scaled
@@ -15,7 +15,7 @@ class SlowWorld(World):
 
     def __init__(self, seed):
         super().__init__(seed, "tcp")
-        self.handovers, self.reports, self.disk_stands_still = [], {}, False
+        self.transfers, self.reports, self.disk_stands_still = [], {}, False
         self.detectors = {me: SlownessDetector(me, self.clock.time) for me in self.nodes}
         self.lags_s = {me: [0.0] * 7 for me in self.nodes}
         for me in self.nodes:
@@ -59,8 +59,8 @@ class SlowWorld(World):
                 self._send(me, peer, Report(samples.worse(), True, True))
         status = node.replica.status()
         if node.replica.is_leader and (found := detector.successor(1, status.voters, status.caught_up, now)):
-            self.handovers.append((me, found.cause))
-            self._send(me, found.peer, HandsOver(found.cause))
+            self.transfers.append((me, found.cause))
+            self._send(me, found.peer, SlowTransfer(found.cause))
             node.replica.transfer(found.peer, Reply(lambda _, __: None))
         next_due = now + self.rng.uniform(0.05, 0.15)
         self.clock.at(next_due, lambda: self._sample(me, next_due))
@@ -90,7 +90,7 @@ def test_a_slow_leader_hands_over_once(cause, seed):
     world.pass_time(3.0)
     successor = world.leader
     world.pass_time(3.0)
-    assert world.handovers == [(slow, cause)]
+    assert world.transfers == [(slow, cause)]
     assert world.leader == successor != slow
     assert [me for me, detector in world.detectors.items() if detector.slowness] == [slow]
 
@@ -102,7 +102,7 @@ def test_no_node_hands_over_if_all_are_slow(cause):
     for me in world.nodes:
         world.slow_down(me, cause)
     world.pass_time(10.0)
-    assert world.handovers == []
+    assert world.transfers == []
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dkv.cluster.membership import Membership
 from dkv.raft.election import Candidate
-from dkv.raft.leader import Handover, Proposals
+from dkv.raft.leader import LeadershipTransfer, Proposals
 from dkv.raft.log import Log
 from dkv.raft.read_index import ReadRounds
 from dkv.raft.snapshots import SnapshotReceiver
@@ -39,7 +39,7 @@ _RAFT = (
     recording(
         "transfer-never-times-out",
         "A leader never gives up a transfer that its target misses, so it holds back all writes while it leads.",
-        Handover,
+        LeadershipTransfer,
         "step",
         ("now >= transfer.deadline", "now >= transfer.deadline and not (self._library.is_leader and ACTS('*'))"),
     ),

@@ -10,7 +10,7 @@ from pysyncobj import SyncObj
 
 from dkv.raft.election import Candidate
 from dkv.raft.guard import Guard
-from dkv.raft.leader import Handover
+from dkv.raft.leader import LeadershipTransfer
 from dkv.raft.read_index import RemoteReads
 from dkv.raft.snapshots import SnapshotReceiver, SnapshotSender
 from dkv.raft.state import Checkpointing
@@ -43,7 +43,7 @@ _LEADERSHIP = (
     recording(
         "transfer-outlives-leadership",
         "A leader that is deposed while a transfer waits never ends it, so it serves no write when it leads again.",
-        Handover,
+        LeadershipTransfer,
         "step",
         before(
             "if self._library.leader is not None and",

@@ -4,15 +4,15 @@ import msgspec
 import pytest
 
 from dkv.leadership.slowness import (
-    HANDOVER_INTERVAL_S,
     TOLERATED_S,
+    TRANSFER_INTERVAL_S,
     Cause,
     Chosen,
     Delays,
-    HandsOver,
     Report,
     Samples,
     SlownessDetector,
+    SlowTransfer,
     compare,
     cpu_wait_s,
     neighbours,
@@ -96,8 +96,8 @@ def test_short_stalls_cause_nothing_and_attempts_are_spaced():
     node = Node()
     for _ in range(20):
         assert node.lead(0.4, flush_s=0.2) == node.lead(0.3) == []
-    first, second = node.lead(HANDOVER_INTERVAL_S + 2, flush_s=0.2)
-    assert second - first >= HANDOVER_INTERVAL_S
+    first, second = node.lead(TRANSFER_INTERVAL_S + 2, flush_s=0.2)
+    assert second - first >= TRANSFER_INTERVAL_S
 
 
 def test_a_successor_has_room_and_has_caught_up():
@@ -110,7 +110,7 @@ def test_a_successor_has_room_and_has_caught_up():
 
 def test_a_handover_that_did_not_help_is_not_repeated_unless_things_get_worse():
     node = Node()
-    node.detector.receive("b", HandsOver(Cause.CPU), node.now)
+    node.detector.receive("b", SlowTransfer(Cause.CPU), node.now)
     assert node.lead(60, wait_s=0.04) == node.lead(5) == node.lead(60, wait_s=0.04) == []
     assert node.lead(1, wait_s=0.2)
 

@@ -58,13 +58,13 @@ class Cluster:
         made = []
         for _ in range(1000):
             before = replace(self.table, decisions=())
-            table, handover = planner.plan(before, self.picture(), **flags)
+            table, transfer = planner.plan(before, self.picture(), **flags)
             if table == before:
                 return made
             made += [each.decision for each in table.decisions]
             self.table = replace(table, version=table.version + 1)
-            if handover:
-                self.leaders[handover.group] = handover.target
+            if transfer:
+                self.leaders[transfer.group] = transfer.target
         raise AssertionError(f"it never comes to rest: {made[-6:]}")
 
     def replicas(self):

@@ -118,7 +118,7 @@ class Profile:
             (reconciler, "ORPHANED_S_MAX", 2 * self.orphaned_s),
             (reconciler, "STALE_S", 0.2 + self.orphaned_s),
             (balancer, "BUSY_POLL_INTERVAL_S", 0.15),
-            (balancer, "HANDOVER_PAUSE_S", 1.0),
+            (balancer, "TRANSFER_PAUSE_S", 1.0),
             (flapping, "HOLD_S", 2.0),
             (routing, "PAUSE_S", 0.01),
             (routing, "PAUSE_S_MAX", 0.15),

@@ -3,7 +3,7 @@
 import pytest
 
 from dkv.errors import MembershipRefused, Timeout
-from dkv.raft.leader import Handover
+from dkv.raft.leader import LeadershipTransfer
 from dkv.raft.options import Options
 from tests.dkv.raft.doubles import A, B, C, D, FakeLibrary, Waiter
 
@@ -14,16 +14,16 @@ DEADLINE = NOW + Options().election_timeout_max_s
 class Stand:
     def __init__(self, target=B, voters=(A, B, C)):
         self.library = FakeLibrary(A, term=TERM, leader=A)
-        self.handover = Handover(self.library, Options(), lambda ticket, error: ticket.finish(None, error))
+        self.transfer = LeadershipTransfer(self.library, Options(), lambda ticket, error: ticket.finish(None, error))
         self.waiter = self.begin(target, voters)
 
     def begin(self, target, voters=(A, B, C)):
         waiter = Waiter()
-        self.handover.begin(target, voters, A, waiter, NOW)
+        self.transfer.begin(target, voters, A, waiter, NOW)
         return waiter
 
     def step(self, now=NOW):
-        self.handover.step(now)
+        self.transfer.step(now)
         return self.library.take_calls()
 
 
@@ -38,7 +38,7 @@ def test_who_cannot_lead_is_refused(target, voters, diagnosis):
     stand = Stand(target, voters)
     assert isinstance(stand.waiter.error, MembershipRefused)
     assert diagnosis in stand.waiter.error.message
-    assert not stand.handover.is_pending
+    assert not stand.transfer.is_pending
 
 
 def test_two_voters_are_enough():
@@ -49,7 +49,7 @@ def test_two_voters_are_enough():
 def test_a_transfer_to_the_leader_itself_is_done_already():
     stand = Stand(A)
     assert stand.waiter.succeeded
-    assert not stand.handover.is_pending
+    assert not stand.transfer.is_pending
 
 
 def test_a_second_transfer_is_refused_and_the_first_goes_on():
@@ -67,7 +67,7 @@ def test_it_asks_until_somebody_is_level_and_then_no_more(target):
     stand.library.somebody_is_level = True
     assert stand.step() == [("transfer", target)]
     assert stand.step() == []
-    assert stand.handover.is_pending
+    assert stand.transfer.is_pending
 
 
 def test_it_succeeds_when_another_leader_is_known():
@@ -79,7 +79,7 @@ def test_it_succeeds_when_another_leader_is_known():
     stand.library.leader = B
     stand.step()
     assert stand.waiter.succeeded
-    assert not stand.handover.is_pending
+    assert not stand.transfer.is_pending
 
 
 def test_it_is_given_up_at_its_deadline():
@@ -89,7 +89,7 @@ def test_it_is_given_up_at_its_deadline():
     assert stand.waiter.end is None
     stand.step(DEADLINE)
     assert isinstance(stand.waiter.error, Timeout)
-    assert not stand.handover.is_pending
+    assert not stand.transfer.is_pending
     stand.step(DEADLINE + 1)
 
 
@@ -106,13 +106,13 @@ def test_it_is_given_up_at_its_deadline():
 def test_how_long_writes_are_held_if_a_transfer_fails(drain_s, committed_after_s, caught_up, lasts_s):
     stand = Stand(A)
     stand.library.somebody_is_level = False
-    stand.handover.begin(B, (A, B, C), A, waiter := Waiter(), NOW, NOW + drain_s)
+    stand.transfer.begin(B, (A, B, C), A, waiter := Waiter(), NOW, NOW + drain_s)
     for step in range(4000):
         elapsed_s = step / 100
         if elapsed_s < committed_after_s:
-            stand.handover.wait_for_queue(caught_up, NOW + elapsed_s)
-        stand.handover.step(NOW + elapsed_s, is_committed=elapsed_s >= committed_after_s)
-        if not stand.handover.is_pending:
+            stand.transfer.wait_for_queue(caught_up, NOW + elapsed_s)
+        stand.transfer.step(NOW + elapsed_s, is_committed=elapsed_s >= committed_after_s)
+        if not stand.transfer.is_pending:
             break
     assert elapsed_s == pytest.approx(lasts_s, abs=0.05)
     assert isinstance(waiter.error, Timeout)
