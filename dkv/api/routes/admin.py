@@ -69,7 +69,7 @@ _KEY_IN_QUERY: Final = re.compile(r"(?:^|&)key=")
 
 
 class TransferRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of ``POST /leader``. ``target`` is a node's name. Without it, the most up-to-date node is chosen."""
+    """The body of ``POST /leader``. ``target`` is a node's name. Without it, the healthiest follower is chosen."""
 
     target: str | None = None
 
