@@ -342,7 +342,7 @@ class Exchange:
         return False
 
     def on_hang_up(self, callback: Callable[[], None] | None) -> None:
-        """Call ``callback`` once the request ``is_abandoned``. The lane serves no request that waits for that."""
+        """Call ``callback`` once the request ``is_abandoned``."""
 
 
 class StreamedExchange(Exchange):

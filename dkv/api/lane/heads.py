@@ -54,9 +54,26 @@ KEPT_HEAD_BYTES_MAX: Final = 512
 megabyte of raw heads, and about as much again in parsed form.
 """
 
-ROUTED: Final = {("POST", b"/v1/txn"): True, ("GET", b"/v1/kv"): False, ("GET", b"/v1/count"): False}
-"""Requests, by method and path, that the lane serves by running their ordinary route handler in a task. The value says
-whether the request takes a body.
+_LOCK_PREFIX: Final = "/v1/locks/"
+_WAIT_PREFIX: Final = "/v1/wait/"
+
+ROUTED: Final = {
+    ("POST", "/v1/txn"): True,
+    ("GET", "/v1/kv"): False,
+    ("DELETE", "/v1/kv"): False,
+    ("GET", "/v1/count"): False,
+    ("GET", "/v1/locks"): False,
+    ("POST", "/v1/locks"): True,
+    ("GET", _LOCK_PREFIX): False,
+    ("PUT", _LOCK_PREFIX): False,
+    ("DELETE", _LOCK_PREFIX): False,
+    ("GET", _WAIT_PREFIX): False,
+}
+"""Requests that the lane serves by running their ordinary route handler in a task, by method and by path without the
+name of a lock or key. The value says whether the request takes a body.
+
+Every route for data must be served in the lane. A connection never returns from aiohttp, so one request for another
+route doubles the cost of all later gets on it.
 """
 
 _KEPT_HEADERS: Final = {
@@ -175,11 +192,16 @@ class Heads:
         if head is not None or raw in self._kept:
             return head
         head = _parse(raw)
-        if len(raw) <= KEPT_HEAD_BYTES_MAX and (head is None or _UNIQUE.isdisjoint(head.headers)):
+        if len(raw) <= KEPT_HEAD_BYTES_MAX and (head is None or not _is_unique(head)):
             if len(self._kept) >= KEPT_HEADS_MAX:
                 self._kept.clear()
             self._kept[raw] = head
         return head
+
+
+def _is_unique(head: Head) -> bool:
+    """Whether the same head is unlikely to come again. The target of a request for a lock has its holder's id."""
+    return head.target.startswith(_LOCK_PREFIX) or not _UNIQUE.isdisjoint(head.headers)
 
 
 class _Listener:
@@ -242,12 +264,12 @@ def _parse(raw: bytes) -> Head | None:
     if not (listener.plain and listener.complete) or minor_version is None:
         return None
     name = parser.get_method().decode("ascii")
-    target = listener.target
-    if target.translate(None, _GRAPHIC) or b"#" in target:
+    if listener.target.translate(None, _GRAPHIC) or b"#" in listener.target:
         return None
-    method = _method(name, target.decode("ascii"))
+    target = listener.target.decode("ascii")
+    method = _method(name, target)
     content_length = listener.content_length or 0
-    takes_body = ROUTED.get((name, target.partition(b"?")[0])) if method is None else method.takes_body
+    takes_body = ROUTED.get((name, _routed_path(target))) if method is None else method.takes_body
     if takes_body is None or (content_length and not takes_body):
         return None
     if listener.hosts != 1 and (listener.hosts or minor_version):
@@ -257,12 +279,19 @@ def _parse(raw: bytes) -> Head | None:
     return Head(
         name,
         method,
-        target.decode("ascii"),
+        target,
         listener.headers,
         content_length,
         keep_alive=listener.keep_alive,
         minor_version=minor_version,
     )
+
+
+def _routed_path(target: str) -> str:
+    """The target's path as ``ROUTED`` lists it."""
+    if target.startswith(_LOCK_PREFIX):
+        return _LOCK_PREFIX
+    return _WAIT_PREFIX if target.startswith(_WAIT_PREFIX) else target.partition("?")[0]
 
 
 def _method(name: str, target: str) -> Method | None:

@@ -183,6 +183,7 @@ class Lane(asyncio.Protocol):
         "_is_reserved",
         "_is_serving",
         "_lanes",
+        "_on_hang_up",
         "_pipeline",
         "_replies",
         "_replies_bytes",
@@ -206,6 +207,7 @@ class Lane(asyncio.Protocol):
         self._is_reserved = False
         self._has_ended = False
         """The client has closed its side."""
+        self._on_hang_up: Callable[[], None] | None = None
         self._since = 0.0
         self._unread_bytes = 0
         self.scheme = ""
@@ -224,6 +226,18 @@ class Lane(asyncio.Protocol):
 
     def unsent_bytes(self) -> int:
         return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
+
+    def has_hung_up(self) -> bool:
+        return self._has_ended or self._transport.is_closing()
+
+    def on_hang_up(self, callback: Callable[[], None] | None) -> None:
+        self._on_hang_up = callback
+        if self.has_hung_up():
+            self._report_hang_up()
+
+    def _report_hang_up(self) -> None:
+        if self._on_hang_up is not None:
+            self._on_hang_up()
 
     def client(self) -> str:
         """The client's address, or "" once it is gone. uvloop may fail if it is asked then."""
@@ -254,11 +268,12 @@ class Lane(asyncio.Protocol):
         self.close()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Stop counting the connection. A request in flight continues, and its reply is dropped."""
+        """Stop counting the connection. A request in flight continues unless it waits, and its reply is dropped."""
         self._lanes.places.free(self._is_reserved)
         self._lanes.open.discard(self)
         self._lanes.reserved.pop(self, None)
         self._end()
+        self._report_hang_up()
 
     def data_received(self, data: bytes) -> None:
         if not self.scheme:  # Set here, because a TLS handshake is not over in ``connection_made``.
@@ -275,9 +290,10 @@ class Lane(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Keep the connection open, since a client that has half-closed it may still read (RFC 9112 §9.6).
 
-        ``send`` closes it after the last reply.
+        ``send`` closes it after the last reply. A wait for a lock or a key ends, because its client may be gone.
         """
         self._has_ended = True
+        self._report_hang_up()
         self.send()
         return True
 
