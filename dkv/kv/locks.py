@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from heapq import nsmallest
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 import msgspec
@@ -379,7 +380,8 @@ class Locks:
         """The grants after the one with this token, or None if some of them are no longer kept."""
         if token < self._kept_since:
             return None
-        return [grant for grant in self.grants if grant.token > token]
+        newer = list(takewhile(lambda grant: grant.token > token, reversed(self.grants)))
+        return newer[::-1]
 
     def next_expiry_ms(self) -> int | None:
         """When the next lock is due to be swept: see ``Expiries.next_ms``."""
