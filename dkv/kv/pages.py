@@ -96,21 +96,21 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
 
 
 def read_stored_page(query: Query, rows: Rows, clock_ms: int) -> StoredPage | None:
-    """Read the usual page without decoding it: one of values, which all fit, and in which each name yields a row.
+    """Read the usual page without decoding it: one whose values all fit, and in which each name yields a row.
 
     Returns None for any other page, and else what ``read_page`` would find.
     """
-    if query.delimiter or query.keys_only or query.limit >= PAGE_NAMES_MAX:
+    if query.delimiter or query.limit >= PAGE_NAMES_MAX:
         return None
     names = list(islice(_names(query, query.after, rows, None), query.limit + 1))
     records = rows.live_records(names, clock_ms)
     if records is None or sum(map(len, records)) > PAGE_BYTES_MAX or len(set(names)) < len(names):
         return None
     if len(names) <= query.limit:
-        return StoredPage(names, records, None, clock_ms)
+        return StoredPage(names, records, None, clock_ms, query.keys_only)
     names.pop()  # It only shows that there is a next page.
     records.pop()
-    return StoredPage(names, records, names[-1], clock_ms)
+    return StoredPage(names, records, names[-1], clock_ms, query.keys_only)
 
 
 def count_keys(

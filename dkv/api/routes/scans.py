@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
@@ -23,10 +24,11 @@ from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, Busy
-from dkv.kv.commands import Code, Command, Op, Row, validate
+from dkv.kv.commands import Code, Command, Dates, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
 from dkv.kv.stored_page import StoredPage
+from dkv.kv.structs import Page
 from dkv.store.contract import Scan
 from dkv.store.store import Store
 
@@ -81,6 +83,7 @@ class DeletedBody(msgspec.Struct, gc=False):
     revision: int
 
 
+_UNSET: Final = msgspec.UNSET
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -123,11 +126,18 @@ class ScanRoutes:
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         page = reply.page
-        items_of = partial(_items, time_ms=reply.time_ms, keys_only=scan.keys_only)
-        items = self._cache.items(page, items_of) if isinstance(page, StoredPage) else items_of(page.rows)
+        items = self._items(page, reply.time_ms, keys_only=scan.keys_only)
         folders = [key for key, row in page.rows if not row.revision] if reply.delimiter else msgspec.UNSET
         body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token, folders))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
+
+    def _items(self, page: Page | StoredPage, time_ms: int, *, keys_only: bool) -> list[Item]:
+        if not isinstance(page, StoredPage):
+            rows = [(key, row) for key, row in page.rows if row.revision]  # The others are folders.
+            return _key_items(rows, time_ms) if keys_only else _value_items(rows, time_ms)
+        if keys_only:
+            return _key_items(page.dates(), time_ms)
+        return self._cache.items(page, partial(_value_items, time_ms=time_ms))
 
     async def _delete(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(DELETE_PARAMETERS)
@@ -189,19 +199,27 @@ def plan_scan(exchange: Exchange) -> Scan:
     )
 
 
-def _items(rows: list[tuple[str, Row]], *, time_ms: int, keys_only: bool) -> list[Item]:
+def _key_items(rows: Iterable[tuple[str, Row | Dates]], time_ms: int) -> list[Item]:
     return [
-        _item(key, row, time_ms, keys_only=keys_only)
-        if row.expires_ms or keys_only or type(row.value) is not str
-        else Item(key, row.value, row.revision)  # Most rows are spared the call.
+        Item(key, _UNSET, row.revision, _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET)
         for key, row in rows
-        if row.revision
     ]
 
 
-def _item(key: str, row: Row, time_ms: int, *, keys_only: bool) -> Item:
-    # The key has not expired by the log's clock, so its time to live must not be shown as 0.
-    ttl = max(1, row.expires_ms - time_ms) / 1000 if row.expires_ms else msgspec.UNSET
-    if isinstance(row.value, bytes):
-        return Item(key, b64encode(row.value).decode(), row.revision, ttl, BASE64, "bytes")
-    return Item(key, msgspec.UNSET if keys_only else row.value, row.revision, ttl)
+def _value_items(rows: list[tuple[str, Row]], time_ms: int) -> list[Item]:
+    return [
+        Item(key, row.value, row.revision, _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET)
+        if isinstance(row.value, str)
+        else _bytes_item(key, row.value, row, time_ms)
+        for key, row in rows
+    ]
+
+
+def _bytes_item(key: str, value: bytes, row: Row, time_ms: int) -> Item:
+    ttl_s = _ttl_s(row.expires_ms, time_ms) if row.expires_ms else _UNSET
+    return Item(key, b64encode(value).decode(), row.revision, ttl_s, BASE64, "bytes")
+
+
+def _ttl_s(expires_ms: int, time_ms: int) -> float:
+    """The time to live that a page shows. It is never 0, because the key has not expired by the log's clock."""
+    return (expires_ms - time_ms) / 1000 if expires_ms > time_ms else 0.001
