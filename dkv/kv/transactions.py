@@ -7,7 +7,7 @@ A branch may not write a key twice, because both values would have the same revi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
@@ -111,6 +111,29 @@ def first_failure(compares: Sequence[Compare], get: Callable[[str], Row | None])
 def failure(place: int, row: Row | None) -> Result:
     """The result of a transaction without an else branch, whose comparison at ``place`` failed on this row."""
     return Result(Code.TXN_FAILED, 0 if row is None else row.revision, row is not None, place)
+
+
+def keys_read(transaction: Transaction) -> list[str] | None:
+    """The distinct keys of a transaction that only reads, or None if either branch writes."""
+    commands = [*transaction.then, *(transaction.otherwise or ())]
+    if any(each.op is not Op.GET for each in commands):
+        return None
+    keys = [each.key for each in transaction.compares] + [each.key for each in commands]
+    return list(dict.fromkeys(keys))
+
+
+def result_of_reading(transaction: Transaction, rows: Mapping[str, Row | None], index: int) -> Result:
+    """The result that a transaction which only reads would have in the log, given its keys' rows at ``index``."""
+    failed = first_failure(transaction.compares, rows.__getitem__)
+    branch = transaction.then if failed is None else transaction.otherwise
+    if branch is None:
+        assert failed is not None, "all comparisons hold, but the transaction has no then branch"
+        return failure(failed, rows[transaction.compares[failed].key])
+    return Result(Code.OK, index, failed is None, [_result_of_get(rows[each.key]) for each in branch])
+
+
+def _result_of_get(row: Row | None) -> Result:
+    return Result(Code.NOT_FOUND, 0, False) if row is None else Result(Code.OK, row.revision, True, row.value)
 
 
 def _holds(compare: Compare, row: Row | None) -> bool:

@@ -4,10 +4,14 @@
 ``POST /``. 200 says which branch ran (``succeeded``) and has a reply for each of its commands. Without an ``else``, a
 comparison that does not hold is 409 ``TXN_FAILED``, and nothing was changed. With ``?replies=false`` the replies are
 left out, and a list may be as long as a batch: that is the cheapest way to write many keys exactly once.
+
+A transaction that only reads is served like a linearizable get, by any node and without a log entry. One with an
+idempotency id goes through the log all the same, so that a retry gets the original response.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -35,11 +39,15 @@ from dkv.api.response import Response
 from dkv.api.routes.kv import job_of_gets
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
-from dkv.errors import BadRequest, DkvError, TxnFailed
+from dkv.errors import BadRequest, DkvError, SlotMoved, TxnFailed
+from dkv.kv import features, transactions
 from dkv.kv.batches import BATCH_COMMANDS_MAX, validate_request
 from dkv.kv.commands import REVISION_MAX, Code, Command, Op, Result
 from dkv.kv.transactions import TXN_OPERATIONS_MAX, Compare, CompareTarget, Relation, Transaction, command_of
 from dkv.notation import quoted
+from dkv.protocol.levels import Level
+from dkv.raft.waiters import FutureTicket
+from dkv.store.contract import ReadReply
 from dkv.store.store import Store
 
 PARAMETERS: Final = frozenset({"replies"})
@@ -47,6 +55,11 @@ EXAMPLE: Final = (
     '{"compare": [{"key": "a", "revision": 0}], "then": [{"cmd": "set", "key": "a", "val": "1"}], '
     '"else": [{"cmd": "get", "key": "a"}]}'
 )
+
+READ_BYTES_MAX: Final = 4 * 1024 * 1024
+"""A transaction that only reads goes through the log if its keys hold more than this. A read has all values in memory
+at once, whereas the log's way compares one at a time, and reads only the branch that runs.
+"""
 
 RELATIONS: Final = {
     "=": Relation.EQUAL,
@@ -201,7 +214,32 @@ class TxnRoutes:
             exchange.grant.check_read(each.key for each in transaction.compares)
             check_commands(exchange.grant, commands)
         deadline = exchange.deadline(self._timeout_s)
-        (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
+        result = None if command.id else await self._read(exchange, transaction, deadline)
+        if result is None:
+            (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         reply = txn_reply(transaction, command, result, has_replies)
         exchange.attempt.has_lost_value = any(isinstance(each, DetailedReply) and each.lost for each in reply.replies)
         return self._envelope.reply(exchange, encode(reply))
+
+    async def _read(self, exchange: Exchange, transaction: Transaction, deadline: float) -> Result | None:
+        """Run a transaction as one linearizable read. Returns None, without any effect, if it needs the log.
+
+        It does if it writes, or if its keys are not all in one Raft group of which this node has a replica.
+        """
+        store = self._store.keys
+        keys = transactions.keys_read(transaction)
+        if keys is None or features.level_in(store.system()) < features.TRANSACTIONS:
+            return None
+        if sum(map(store.stored_bytes, keys)) > READ_BYTES_MAX:
+            return None
+        queue = store.read_queue(keys, 0)
+        if queue is None:
+            return None
+        ticket = FutureTicket(asyncio.get_running_loop())
+        try:
+            queue.begin_read(keys, Level.LINEARIZABLE, ticket, deadline=deadline)
+            read: ReadReply = await ticket.future
+        except SlotMoved:  # A write follows a slot that moves, and waits for keys that are locked.
+            return None
+        self._guard.check_read(exchange, keys)
+        return transactions.result_of_reading(transaction, dict(zip(keys, read.rows, strict=True)), read.index)

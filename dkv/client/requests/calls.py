@@ -319,17 +319,23 @@ def txn(
     otherwise: Sequence[Mapping[str, Any]] | None,
     id: str,
 ) -> Call[tuple[bool, list[Answer]]]:
-    """Run a transaction. The result is whether ``then`` ran, and the answers of the branch that ran."""
+    """Run a transaction. The result is whether ``then`` ran, and the answers of the branch that ran.
+
+    If neither branch writes, it is a read. It then gets no id, with which a node would put it into the log.
+    """
     sent = {
         "compare": [_slim(arguments.command(each)) for each in compares],
         "then": [_slim(arguments.command(each)) for each in then],
         "else": None if otherwise is None else [_slim(arguments.command(each)) for each in otherwise],
     }
+    mutation = any(each.get("cmd") != "get" for each in (*then, *(otherwise or ())))
+    if not mutation:
+        id = ""
     return Call(
         _post("/v1/txn", _slim({**sent, "id": id})),
         lambda reply: parse_txn(reply, len(then), len(otherwise or ())),
-        mutation=True,
-        resendable=bool(id),
+        mutation=mutation,
+        resendable=bool(id) or not mutation,
         has_ids=bool(id),
         at_leader=True,
         routed_by=_first_key(sent["then"] or sent["compare"] or ()),
