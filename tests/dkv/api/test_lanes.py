@@ -80,6 +80,18 @@ LINES = (
     "Content-Encoding: gzip",
 )
 TYPES = ("text/plain", "text/plain; charset=latin1", "text/plain; charset=utf-16", "multipart/form-data; boundary=x")
+WITHOUT_TIMES = (
+    ("GET", "/v1/locks"),
+    ("POST", "/v1/locks"),
+    ("GET", "/v1/locks/a%2Fb"),
+    ("GET", "/v1/locks/"),
+    ("PUT", "/v1/locks/a?id=me"),
+    ("PUT", "/v1/locks/a?id=me&ttl=5&token=1"),
+    ("DELETE", "/v1/locks/a?id=me"),
+    ("GET", "/v1/wait/a?until=never"),
+    ("DELETE", "/v1/kv?prefix=b"),
+)
+"""Requests for locks, waits and prefixes whose replies contain no measured time."""
 
 
 def hot(rng: random.Random) -> bytes:
@@ -92,6 +104,9 @@ def hot(rng: random.Random) -> bytes:
         )
     if rng.random() < 0.1:
         return request("GET", f"/v1/kv{rng.choice((query(rng), '?limit=1', '?prefix=a'))}", b"", *lines)
+    if rng.random() < 0.1:
+        method, target = rng.choice(WITHOUT_TIMES)
+        return request(method, target, b"", *lines)
     if rng.random() < 0.5:
         return request("POST", f"/{query(rng)}", command(rng), *lines)
     key = rng.choice(("a", "a", "b", "a%2Fb", "%ff", "%zz", "", "a/b", "nothing"))

@@ -19,6 +19,11 @@ pytestmark = pytest.mark.asyncio
 WAIT = path("bob", ttl=40, wait=50, forward=1)
 
 
+def have_all_hung_up(edge):
+    in_lane = [lane.has_hung_up() for lane in edge.server._lanes.open]
+    return all(in_lane) and all(each.has_ended for each in edge.server._server.connections)
+
+
 def holder(store):
     lock = store.locks().get("jobs")
     return lock and lock.holder.id
@@ -90,7 +95,7 @@ async def test_a_grant_passes_on_if_its_waiter_leaves_during_the_claim(start_edg
         edge.store.gate = asyncio.Event()
         await until(lambda: len(edge.store.deadlines) == 4)
         waiting.cancel()
-        await until(lambda: all(each.has_ended for each in edge.server._server.connections))
+        await until(lambda: have_all_hung_up(edge))
         edge.store.gate.set()
         await until(lambda: holder(edge.store) is None)
 
@@ -107,7 +112,7 @@ async def test_a_holder_that_asks_again_and_leaves_keeps_its_lock_when_the_follo
             asked, own.gate = len(own.deadlines), asyncio.Event()
             await until(lambda: len(own.deadlines) > asked)
             writer.write_eof()
-            await until(lambda: all(each.has_ended for each in follower.server._server.connections))
+            await until(lambda: have_all_hung_up(follower))
             own.gate.set()
             assert b" 200 " in await reader.read()
         assert holder(own) == "bob"

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dkv.cli.main import program
 from dkv.cli.txn import parse_action, parse_condition
 from dkv.client import Answer as Told
-from dkv.client import BadArgument, BadRequest, Delete, Get, Retry, Set, TxnFailed, UnknownOutcome
+from dkv.client import BadArgument, BadRequest, Client, Delete, Get, Retry, Set, TxnFailed, UnknownOutcome
 
 from .conftest import Answer
 
@@ -199,3 +199,11 @@ def test_a_value_is_taken_as_it_was_typed_but_for_quotes_around_it(typed, stored
 @given(*[st.text(alphabet="'\"\\ \n{}[]1a", max_size=8)] * 2)
 def test_what_a_program_quotes_as_for_a_shell_is_taken(key, value):
     assert parse_action(shlex.join(["set", key, value])) == Set(key, value)
+
+
+@pytest.mark.parametrize(("otherwise", "has_id"), [(Get("b"), False), (Delete("b"), True)])
+def test_a_transaction_has_an_id_only_if_a_branch_writes_and_is_retried_either_way(node, otherwise, has_id):
+    node.script = [Answer(cut_to=0), Answer(body={"succeeded": True, "replies": [TEXT]})]
+    with Client(node.address) as client:
+        assert client.txn().then(Get("a")).otherwise(otherwise).commit().succeeded
+    assert ["id" in seen.command for seen in node.seen] == [has_id] * 2
