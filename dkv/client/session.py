@@ -23,6 +23,7 @@ from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.locks import LockState, read_state
+from dkv.client.locking.releases import ReleaseQueue
 from dkv.client.requests import arguments, calls, scans
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Command
@@ -30,6 +31,7 @@ from dkv.client.requests.protocol import Answer, Value, find_rest
 from dkv.client.requests.scans import OpenScans, Page, Paging
 from dkv.client.requests.steps import Done
 from dkv.client.requests.txn import Txn
+from dkv.client.transport.lookups import known_ip_addresses
 from dkv.client.transport.trust import Trust, file_of, tls_for
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import Watching
@@ -105,7 +107,7 @@ class Session:
         self.access = Access(token)
         listed = parse_addresses(addresses) if isinstance(addresses, str) else given
         self.nodes = Nodes(listed, rng, spreads_reads=spreads_reads)
-        self.probes = Probes(self.nodes, self.access.headers)
+        self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
         self.tls = tls_for(given, ca)
         self.process = process
         self.index = 0
@@ -118,18 +120,28 @@ class Session:
         self._history = history
         self._clock = clock
         self._rng = rng
+        self._releases: dict[int, ReleaseQueue] = {}
+        self._owner_nodes: Nodes | None = None
+        """The nodes of the client for which this one works in a thread."""
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
         self.scans = OpenScans()
+        self._releases = {}
         self._rng = rng
         self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
         self.process = process_in(pid, self.process)
 
     def share_access(self, other: Session) -> None:
-        """Use the access token of ``other``, and its replacements. Call this before the first request."""
+        """Work on behalf of ``other``. Call this before the first request.
+
+        The two share the access token with its replacements, the queues of releases, and the members that ``other``
+        learns while this session has only one address.
+        """
         self.access = other.access
-        self.probes = Probes(self.nodes, self.access.headers)
+        self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
+        self._releases = other._releases
+        self._owner_nodes = other.nodes
 
     def settings(self) -> dict[str, Any]:
         """Return the arguments that make a client like this one. Raises ``BadArgument``."""
@@ -203,7 +215,7 @@ class Session:
         return self._up_to_date(read_state(name, level or self._level))
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
-        """Build a transaction with a new idempotency id."""
+        """Build a transaction, with a new idempotency id if it writes."""
         return calls.txn(txn.compares, txn.on_success, txn.on_failure, self.fresh_id(idempotent))
 
     def timeout_of(self, timeout_s: Duration | None) -> float:
@@ -213,6 +225,9 @@ class Session:
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
         """Create the state machine for ``call``. ``only`` is the address of the one node to ask."""
         node = None if only is None else parse_address(only)
+        if self._owner_nodes is not None and len(self.nodes) == 1:
+            for address in self._owner_nodes.known:
+                self.nodes.admit(address)
         if self.access.headers:
             credentials = self.access.headers if call.token is None else arguments.credentials(call.token)
             headers = {**call.request.headers, **credentials}
@@ -237,6 +252,11 @@ class Session:
             return None
         is_large = len(call.request.body) > LARGE_BYTES and call.f  # A batch of renewals has no ``f``.
         return admission.queue(self.group_of(call.routed_by), LARGE if is_large else call.queue)
+
+    def release_queue(self, call: Call[Any]) -> ReleaseQueue:
+        """Return the queue for a release. Each Raft group has its own, so one that stalls delays no other."""
+        group = HOME if call.routed_by is None else self.group_of(call.routed_by)
+        return self._releases.get(group) or self._releases.setdefault(group, ReleaseQueue())
 
     def group_of(self, key: str) -> int:
         routes = self.nodes.routes

@@ -197,6 +197,8 @@ class Operation(Generic[T]):
         if is_heard and isinstance(event, Reply) and self._nodes.is_of_own_cluster(event.headers):
             self._nodes.marks.hear(event.headers, now)
             self._nodes.hear_term(event.headers)
+            if self._call.starts_lease and now >= self._probes.members_at:
+                self._probes.want_members(now)
         if self.state is _AWAITING_ANSWER or self._is_pausing():
             return self._on_outcome(self._attempts.end(of), event, now)
         if self.state is State.FETCHING_TABLE:

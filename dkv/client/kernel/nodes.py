@@ -359,14 +359,17 @@ class Nodes:
                 self._excluded_until.pop(self.leader, None)
                 self.note_reachable(self.leader)
 
-    def hear_members(self, is_voter: Mapping[str, bool], *, is_current: bool = True) -> None:
+    def hear_members(
+        self, is_voter: Mapping[str, bool], *, is_current: bool = True, aliases: Collection[str] = ()
+    ) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
 
         ``is_voter`` has each member's address. Learners are not added, as they may have no data yet. A client that uses
         none of the members' addresses is behind a load balancer, and changes nothing. Unless the list ``is_current``,
-        no address is dropped.
+        no address is dropped. ``aliases`` are the IP addresses, with ports, for which the given host names stand.
         """
-        if not any(address in is_voter for address in self._known):
+        reached = [address for address in is_voter if address in aliases]
+        if not reached and not any(address in is_voter for address in self._known):
             return
         self.is_direct = True
         if is_current:
@@ -375,7 +378,7 @@ class Nodes:
             for address in gone:
                 self.latencies.forget(address)
         for address, votes in is_voter.items():
-            if votes:
+            if votes and reached != [address]:  # A name that stands for one member needs no second address.
                 self.admit(address)
 
     def cluster_header(self) -> dict[str, str]:

@@ -40,8 +40,10 @@ TRIAL_INTERVAL_S: Final = 0.5
 """The interval between test reads at a node that gets are avoiding, and between probes of an unreachable leader."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""The interval between probes for the members. The first one waits this long too, so a short program sends none.
-An address that stops answering causes one at once, but only once in this time.
+"""The interval between probes for the members. An address that stops answering causes one at once, but only once in
+this time. A client that was given several addresses waits this long for the first probe too, so that a short program
+sends none. A client with one address has no other node to ask later. It probes with its second call, or as soon as a
+member has answered a watch or a call that ``starts_lease``.
 """
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
@@ -91,9 +93,19 @@ class _Pace:
 
 
 class Probes:
-    """The background requests of one client. ``credentials`` are the headers with its access token."""
+    """The background requests of one client.
 
-    def __init__(self, nodes: Nodes, credentials: Mapping[str, str] | None = None) -> None:
+    ``credentials`` are the headers with its access token. ``ip_addresses`` returns ``ip:port`` for each address to
+    which a node's host name was resolved.
+    """
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        credentials: Mapping[str, str] | None = None,
+        ip_addresses: Callable[[str], list[str]] = lambda node: [],
+    ) -> None:
+        self._ip_addresses = ip_addresses
         self._nodes = nodes
         self._credentials = credentials or {}
         self.due: list[Probe] = []
@@ -160,7 +172,7 @@ class Probes:
 
     def want_members(self, now: float) -> None:
         """Schedule a probe for the members. Until a member has answered the client, the probe stays due."""
-        if self.members_at == -math.inf:
+        if self.members_at == -math.inf and len(self._nodes.given) > 1:
             self.members_at = now + MEMBERS_INTERVAL_S
         elif self._nodes.has_met_member:
             self.members_at = now + MEMBERS_INTERVAL_S
@@ -252,7 +264,9 @@ class Probes:
 
     def hear_members(self, reply: Reply) -> None:
         members = msgspec.json.decode(reply.body, type=_Members).members
-        self._nodes.hear_members({member.rest: member.voter for member in members}, is_current=self._is_current(reply))
+        is_voter = {member.rest: member.voter for member in members}
+        aliases = [address for node in self._nodes.given for address in self._ip_addresses(node)]
+        self._nodes.hear_members(is_voter, is_current=self._is_current(reply), aliases=aliases)
         if self.on_members is not None:
             self.on_members(reply)
 

@@ -13,7 +13,6 @@ import math
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
@@ -36,7 +35,7 @@ from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome, Unauthorized
 
 REMOVAL_TIMEOUT_S: Final = 2.0
-"""The timeout of each request at the end of the block. If no node can be reached, the key expires by itself."""
+"""The timeout of each request at the end of the block (``releases``). If no node can be reached, the key expires."""
 
 RENEWAL_TIMEOUT_S_MIN: Final = 1.0
 RENEWAL_TIMEOUT_S_MAX: Final = 5.0
@@ -128,10 +127,18 @@ class Registration:
         """Delete the key if it is still this program's. ``is_removal_pending`` stays set if that is interrupted."""
         with self._lock:
             self.is_over = self.is_removal_pending = True
-        with suppress(DkvError):
-            yield from self._settling(REMOVAL_TIMEOUT_S)
+        try:
+            yield from self._settling(REMOVAL_TIMEOUT_S, is_release=True)
             if self.revision and not self.is_lost:
-                yield calls.delete(self.key, cas=self.revision, id=self._new_id()), REMOVAL_TIMEOUT_S
+                call = calls.delete(self.key, cas=self.revision, id=self._new_id())
+                yield replace(call, is_release=True), REMOVAL_TIMEOUT_S
+        except CasMismatch:
+            pass  # The key has expired, or is another program's by now.
+        except DkvError as error:
+            log_warning(
+                f"dkv: the ephemeral key {self.key!r} could not be deleted, and may stay for up to {self.ttl_s:g} s. "
+                f"{error.message}"
+            )
         self.is_removal_pending = False
 
     def _extending(self, revision: int, timeout_s: float) -> Steps:
@@ -158,17 +165,17 @@ class Registration:
         if self._unsettled is not None or self.is_over or self.is_lost:
             return None
         call = calls.put(self.key, value, cas=cas, ttl_s=self.ttl_s, id=self._new_id())
-        self._unsettled = _Write(replace(call, token=self._access.replaceable_token()), value)
+        self._unsettled = _Write(replace(call, token=self._access.replaceable_token(), starts_lease=True), value)
         return self._unsettled
 
-    def _settling(self, timeout_s: float) -> Steps:
+    def _settling(self, timeout_s: float, *, is_release: bool = False) -> Steps:
         """Send the unsettled write, if there is one. It stays unsettled for as long as its outcome is unknown."""
         with self._lock:
             if (write := self._unsettled) is None:
                 return
             write.doubts += 1
         try:
-            self._settle(write, (yield write.call, timeout_s))
+            self._settle(write, (yield replace(write.call, is_release=is_release), timeout_s))
         except CasMismatch as error:
             self._settle(write, error)
         except DkvError as error:
@@ -183,7 +190,10 @@ class Registration:
                     self._unsettled = None
             if not is_replaced:
                 raise
-            yield from self._reading_back(write, timeout_s) if is_in_doubt else self._settling(timeout_s)
+            if is_in_doubt:
+                yield from self._reading_back(write, timeout_s)
+            else:
+                yield from self._settling(timeout_s, is_release=is_release)
 
     def _reading_back(self, write: _Write, timeout_s: float) -> Steps:
         """Settle a write that must not be sent again. It counts as applied if a new revision has its value."""

@@ -47,11 +47,13 @@ is killed, its position stays reserved for this long, plus a few seconds.
 """
 
 WAITING_TTL_S: Final = 10.0
-"""The longest time to live that a waiter asks for; it renews for the full time once it has the lock. So a waiter whose
-machine has died, which no node can notice, blocks the others for this long at most."""
+"""The longest time to live that a request for a lock asks for. The client renews for the full time once it has the
+lock. So a grant that nobody hears of blocks the others for this long at most: that of a waiter whose machine has died,
+or of a request that a node serves after its call has failed.
+"""
 
 RELEASE_TIMEOUT_S: Final = 2.0
-"""The timeout for giving up a lock or a place in its queue. If no node can be reached, both expire."""
+"""The timeout for giving up a lock or a place in its queue (``releases``). If no node can be reached, both expire."""
 
 RETRY_S: Final = 0.05
 """The pause after a renewal that has failed at all nodes."""
@@ -127,7 +129,8 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
     if wait_s > 0:
         query["wait"] = _seconds(wait_s)
     call = _call("PUT", name, query, _parse_grant, {"Idempotency-Key": command_id})
-    return msgspec.structs.replace(call, wait_s=float(wait_s), kind=Kind.LOCK_WAIT if wait_s > 0 else Kind.LOCK)
+    kind = Kind.LOCK_WAIT if wait_s > 0 else Kind.LOCK
+    return msgspec.structs.replace(call, wait_s=float(wait_s), kind=kind, starts_lease=True)
 
 
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
@@ -241,7 +244,7 @@ class Tenure:
         new_id: Callable[[], str] = random_id,
         warn: Callable[[str], None] = log_warning,
     ) -> None:
-        """Simulations pass their own ``clock``. ``warn`` is called once for each outage of the cluster in a wait."""
+        """Simulations pass their own ``clock``. ``warn`` is told of each outage in a wait, and of a failed release."""
         self._warn = warn
         self.terms = terms
         self.now = clock or now
@@ -253,7 +256,7 @@ class Tenure:
         self._began_at = self._ends_at = float("-inf")
         """When the present time to live began and when it ends, at the earliest."""
         self._ttl_s = terms.ttl_s
-        """The time to live for which the present grant was asked. A waiter's is short until its first renewal."""
+        """The time to live for which the present grant was asked. It is short until the first renewal."""
         self._is_over = False
         self.was_taken_away = False
         """Whether the release found that the lock had passed on before its time, as by an admin's ``unlock``."""
@@ -312,10 +315,13 @@ class Tenure:
         terms = self.terms
         asked_at = self.now()
         wait_s = waiting.within(POLL_S)
-        ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
+        ttl_s = min(terms.ttl_s, WAITING_TTL_S)
         call = ask(terms.name, self.id, ttl_s, wait_s, self.label, self._new_id())
         # The timeout leaves time for a second wait at another node, if the first node is silent.
-        self._hold((yield waiting.step(call, 2 * wait_s + ANSWER_TIMEOUT_S)), asked_at, ttl_s)
+        grant = yield waiting.step(call, 2 * wait_s + ANSWER_TIMEOUT_S)
+        if grant.ttl >= terms.ttl_s:  # The node's answer counts, even if it promises more than was asked.
+            ttl_s = terms.ttl_s
+        self._hold(grant, asked_at, ttl_s)
         # Renew at once if the grant is short, or if a slow earlier attempt has used up part of it.
         if ttl_s < terms.ttl_s or not self._is_fresh():
             try:
@@ -340,13 +346,21 @@ class Tenure:
     def giving_back(self) -> Steps:
         """Release the lock if the cluster can be reached; otherwise the lock expires."""
         self.end()
-        if self.pid == os.getpid():
-            with suppress(DkvError):
-                command_id = self._new_id() if self.token else ""
-                was_held = yield give_back(self.terms.name, self.id, command_id), RELEASE_TIMEOUT_S
-                # Later on, the lock may just have expired while the release was on its way.
-                self.was_taken_away = not was_held and self.now() < self._ends_at
-            self.is_release_pending = False
+        if self.pid != os.getpid():
+            return
+        call = give_back(self.terms.name, self.id, self._new_id() if self.token else "")
+        try:
+            was_held = yield msgspec.structs.replace(call, is_release=True), RELEASE_TIMEOUT_S
+        except DkvError as error:
+            if self.token:  # Otherwise the caller gets the error of its wait, and a grant would be short.
+                self._warn(
+                    f"dkv: lock {self.terms.name!r} could not be released, and may stay held for up to "
+                    f"{self._ttl_s:g} s. {error.message}"
+                )
+        else:
+            # Later on, the lock may just have expired while the release was on its way.
+            self.was_taken_away = not was_held and self.now() < self._ends_at
+        self.is_release_pending = False
 
     def _hold(self, grant: GrantReply, asked_at: float, ttl_s: float) -> None:
         self.token = grant.token

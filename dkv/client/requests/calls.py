@@ -122,6 +122,10 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     """
     hedge_s: float = math.inf
     """Behind a load balancer, the call is sent again after this time without an answer (``kernel.hedging``)."""
+    starts_lease: bool = False
+    """It asks for a lock or sets an ephemeral key, so the client will need the cluster for long (``kernel.probes``)."""
+    is_release: bool = False
+    """It releases a lock or removes an ephemeral key, and waits in the queue for those (``locking.releases``)."""
 
 
 NewCredentials = Callable[[Mapping[str, str]], Mapping[str, str] | None]

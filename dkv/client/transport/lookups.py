@@ -117,6 +117,17 @@ async def resolve_async(host: str, port: int, timeout_s: float | None) -> Addres
     return _literal(host, port) or await _begin(host, port).wait_async(timeout_s)
 
 
+def known_ip_addresses(node: str) -> list[str]:
+    """Return ``ip:port`` for each address that the host name in ``node`` had at its last lookup. Does no I/O.
+
+    An address with a path prefix has none, since it is a proxy's.
+    """
+    host, _, port = node.rpartition(":")
+    lookup = _lookups.get((host, int(port))) if port.isdecimal() and "/" not in node else None
+    ips = [] if lookup is None else [address[0] for _, _, _, _, address in lookup.addresses]
+    return [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips]
+
+
 def _literal(host: str, port: int) -> Addresses:
     """Return the address without a lookup if ``host`` is an IP address, and otherwise nothing."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -1,11 +1,14 @@
 """A client keeps up with the members of its cluster while it can reach any of them."""
 
 from functools import partial
+from random import Random
 
 import pytest
 
 from dkv.client import AsyncClient
-from dkv.client.kernel.probes import MEMBERS_INTERVAL_S
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.probes import MEMBERS_INTERVAL_S, Probes
+from dkv.client.locking import locks
 from dkv.client.requests import calls
 from dkv.client.requests.steps import Done, Failed, Failure
 from tests.dkv.client.model import NODES, A, B, C, Run, refusal, reply
@@ -108,3 +111,51 @@ def test_an_async_client_learns_the_members_that_its_renewals_find(cluster, know
     with client._blocking_client() as renewing:
         renewing._session.probes.hear_members(of_cluster(cluster, listing(A, B, C)))
     assert client._session.nodes.known == known
+
+
+@pytest.mark.parametrize(
+    ("addresses", "calls_made", "probes"),
+    [
+        ((A,), [SET], 0),
+        ((A,), [SET, SET], 1),
+        ((A,), [SET] * 10, 1),
+        ((A,), [locks.ask("l", "me", 10, 0, "", "one")], 1),
+        ((A, B), [SET] * 10, 0),
+    ],
+)
+def test_only_a_client_with_one_address_asks_for_the_members_early(addresses, calls_made, probes):
+    def serve(send, trace, deliver):
+        body = {**listing(*NODES), "val": "v", "revision": 7, "token": 7, "ttl": 10, "waited": 0}
+        run.after(0.002, partial(deliver, reply(body)))
+
+    run = Run(serve, addresses=addresses)
+    for number, call in enumerate(calls_made):
+        run.after(number / 10, partial(run.call, call))
+    run.finish()
+    assert [send.request.path for send in run.sent].count("/nodes") == probes
+    assert run.nodes.known == (NODES if probes else addresses)
+
+
+@pytest.mark.parametrize(
+    ("resolved", "learnt"),
+    [
+        (["[::1]:1", A], (B, C)),
+        ([A, B], (A, B, C)),
+        (["127.0.0.1:80"], ()),
+        ([], ()),
+    ],
+    ids=["a member", "several members", "a load balancer or a published port", "not resolved"],
+)
+def test_a_client_with_a_host_name_learns_the_members_only_if_the_name_is_a_members(resolved, learnt):
+    nodes = Nodes(["name:1"], Random(1))
+    Probes(nodes, ip_addresses=lambda node: resolved).hear_members(reply(listing(*NODES)))
+    assert nodes.known == ("name:1", *learnt)
+    assert nodes.is_direct == bool(learnt)
+
+
+def test_the_renewals_of_an_async_client_use_members_that_it_has_learnt_since_they_began():
+    client = AsyncClient(A)
+    with client._blocking_client() as renewing:
+        client._hear_members(reply(listing(A, B, C)))
+        renewing._session.operation(SET, None, 1.0)
+        assert renewing._session.nodes.known == (A, B, C)

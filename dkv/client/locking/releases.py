@@ -1,0 +1,186 @@
+"""Paces the calls that release locks and delete ephemeral keys, which come in thousands when a program shuts down.
+
+A release has a short timeout, so that a block is soon left if the cluster is unreachable. A burst takes longer than
+that even at a healthy cluster. So only a few releases are sent at once, and the others wait in order.
+
+Invariant: a release fails for lack of time only if no release in its queue has succeeded for its whole timeout.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+from weakref import WeakSet
+
+from dkv.client.mutexes import interruptible
+from dkv.client.waits import LEAST_S, is_outage
+from dkv.errors import DkvError, Outcome, Timeout
+
+T = TypeVar("T")
+
+IN_FLIGHT_MAX: Final = 128
+"""Each release of a lock needs a connection. This many share a commit, and are an eighth of what a node accepts."""
+
+ATTEMPTS_MAX: Final = 4
+"""How often a release is sent while others succeed. Without a limit, a busy client could retry one for ever."""
+
+RETRY_S_MIN: Final = 0.25
+"""A release is sent again only if it has gained this much time since its last attempt began."""
+
+
+class Release:
+    """One release in a ``ReleaseQueue``. ``wake`` is called when it is admitted."""
+
+    def __init__(self, now: float, timeout_s: float) -> None:
+        self.began_at = now
+        self.timeout_s = timeout_s
+        self.wake: Callable[[], object] = lambda: None
+        self.is_admitted = False
+        self.is_over = False
+        self.attempts = 0
+        self.attempt_deadline = -math.inf
+        self.error: DkvError | None = None
+
+
+class ReleaseQueue:
+    """One client's releases in one Raft group. Does no I/O. Threads and event loops may share it."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.clock = clock
+        self._lock = interruptible(threading.RLock())
+        self._waiting: deque[Release] = deque()
+        self._in_flight: WeakSet[Release] = WeakSet()
+        """Weak, so that a release whose ``leave`` was interrupted does not keep its place for good."""
+        self._succeeded_at = -math.inf
+
+    def enter(self, release: Release) -> None:
+        """Queue a release. ``leave`` must follow."""
+        with self._lock:
+            self._waiting.append(release)
+            self._admit()
+
+    def leave(self, release: Release) -> None:
+        with self._lock:
+            release.is_over = True
+            self._in_flight.discard(release)
+            self._admit()
+
+    def _admit(self) -> None:
+        with suppress(IndexError):  # None is waiting.
+            while len(self._in_flight) < IN_FLIGHT_MAX:
+                release = self._waiting.popleft()
+                if not release.is_over:
+                    self._in_flight.add(release)
+                    release.is_admitted = True
+                    release.wake()
+
+    def restart(self, release: Release) -> None:
+        """Count the release's timeout from now."""
+        release.began_at = self.clock()
+
+    def left_s(self, release: Release) -> float:
+        """The time that the release has left. Raises its last error, or ``Timeout``, if it has none."""
+        left_s = self._deadline(release) - self.clock()
+        if left_s >= LEAST_S:
+            return left_s
+        raise release.error or Timeout(
+            f"None of this client's releases succeeded for {release.timeout_s:g} s, so this one was not sent.",
+            outcome=Outcome.NOT_APPLIED,
+        )
+
+    def _deadline(self, release: Release) -> float:
+        return max(release.began_at, self._succeeded_at) + release.timeout_s
+
+    def begin_attempt(self, release: Release) -> float:
+        """Return the timeout of the release's next attempt. Raises as ``left_s`` does."""
+        release.attempts += 1
+        release.attempt_deadline = self._deadline(release)
+        return self.left_s(release)
+
+    def note_success(self) -> None:
+        self._succeeded_at = self.clock()
+
+    def note_error(self, release: Release, error: DkvError) -> None:
+        """Return if the release is to be sent again, and otherwise raise the error with which it ends."""
+        if error.is_final:  # The cluster has applied the call, as when another program has written the key.
+            self.note_success()
+            raise error
+        if release.error is None or release.error.outcome is Outcome.NOT_APPLIED:  # No refusal ends an earlier doubt.
+            release.error = error
+        gained_s = self._deadline(release) - release.attempt_deadline
+        if not is_outage(error) or gained_s < RETRY_S_MIN or release.attempts >= ATTEMPTS_MAX:
+            raise release.error
+
+
+def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
+    """Wait for a place in the queue, and call the blocking ``attempt`` with a timeout. It may be called again."""
+    release = Release(queue.clock(), timeout_s)
+    admitted = threading.Lock()  # An ``Event`` can deadlock in a signal handler.
+    admitted.acquire()
+    release.wake = admitted.release
+    try:
+        queue.enter(release)
+        while not release.is_admitted:
+            admitted.acquire(timeout=queue.left_s(release))
+        while True:
+            left_s = queue.begin_attempt(release)
+            try:
+                result = attempt(left_s)
+            except DkvError as error:
+                queue.note_error(release, error)
+            else:
+                queue.note_success()
+                return result
+    finally:
+        queue.leave(release)
+
+
+async def send_async(queue: ReleaseQueue, attempt: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
+    """Like ``send``, in an event loop.
+
+    The timeout counts from the loop's next pass. Thousands of blocks may end in one pass, which then takes seconds in
+    which nothing is sent.
+    """
+    import asyncio  # Imported here to keep the blocking client's import fast.
+
+    loop = asyncio.get_running_loop()
+    release = Release(queue.clock(), timeout_s)
+    loop.call_soon(queue.restart, release)
+    try:
+        queue.enter(release)
+        if not release.is_admitted:
+            await _wait_for_admission(queue, release)
+        while True:
+            left_s = queue.begin_attempt(release)
+            try:
+                result = await attempt(left_s)
+            except DkvError as error:
+                queue.note_error(release, error)
+            else:
+                queue.note_success()
+                return result
+    finally:
+        queue.leave(release)
+
+
+async def _wait_for_admission(queue: ReleaseQueue, release: Release) -> None:
+    import asyncio
+
+    admitted = asyncio.Event()
+    release.wake = partial(_call_in_loop, asyncio.get_running_loop().call_soon_threadsafe, admitted.set)
+    while not release.is_admitted:
+        left_s = queue.left_s(release)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(left_s):
+                await admitted.wait()
+
+
+def _call_in_loop(call_soon: Callable[[Callable[[], None]], object], callback: Callable[[], None]) -> None:
+    with suppress(RuntimeError):  # The loop is closed.
+        call_soon(callback)
