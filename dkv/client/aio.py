@@ -21,6 +21,7 @@ from dkv.client.history import History
 from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, OVERLOADED_SHARE, UNBUILT
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
+from dkv.client.locking import releases
 from dkv.client.locking.ephemeral import AsyncEphemeral
 from dkv.client.locking.lock_objects import AsyncLock, Election
 from dkv.client.locking.locks import (
@@ -467,6 +468,9 @@ class AsyncClient(Configured):
         return new_renewals(open_runner)
 
     async def _ask(self, call: Call[T], timeout_s: float) -> T:
+        if call.is_release:
+            queue = self._session.release_queue(call)
+            return await releases.send_async(queue, partial(self._run, call, None), timeout_s)
         return await self._run(call, None, timeout_s)
 
     def _blocking(self) -> tuple[Callable[[Call[Any], float], Any], Callable[[], None]]:

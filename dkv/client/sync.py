@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
@@ -22,6 +22,7 @@ from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.kernel.core import Operation
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
+from dkv.client.locking import releases
 from dkv.client.locking.ephemeral import Ephemeral
 from dkv.client.locking.lock_objects import Election, Lock
 from dkv.client.locking.locks import (
@@ -458,6 +459,8 @@ class Client(Configured):
         return new_renewals(lambda: Runner(self._ask, group_of=self._session.group_of))
 
     def _ask(self, call: Call[T], timeout_s: float) -> T:
+        if call.is_release:
+            return releases.send(self._session.release_queue(call), partial(self._run, call, None), timeout_s)
         return self._run(call, None, timeout_s)
 
     def _scan(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]] | None = None) -> Scan[T]:
