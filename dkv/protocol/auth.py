@@ -5,11 +5,8 @@ The cluster stores only the SHA-256 of a token. Tokens are random, so a slow pas
 
 from __future__ import annotations
 
-import json
 import re
-import secrets
 from collections.abc import Iterable
-from hashlib import sha256
 from typing import Final
 
 import msgspec
@@ -94,11 +91,15 @@ NOBODY: Final = Grant("nobody", Rights())
 
 def new_token() -> str:
     """Return a token of 256 random bits, with a prefix by which secret scanners can recognize it."""
+    import secrets  # Imported late, so that commands start faster.
+
     return f"dkv_{secrets.token_urlsafe(32)}"
 
 
 def hash_of(token: str) -> str:
-    return sha256(token.encode("utf-8", "replace")).hexdigest()
+    import hashlib  # Imported late, so that commands start faster.
+
+    return hashlib.sha256(token.encode("utf-8", "replace")).hexdigest()
 
 
 def bearer(header: str) -> str:
@@ -109,6 +110,8 @@ def bearer(header: str) -> str:
 
 def tokens_in(content: bytes) -> list[str]:
     """Return the tokens in a file, one per line, in UTF-8, UTF-16 or UTF-32."""
+    import json  # Imported late, so that commands start faster.
+
     text = content.decode(json.detect_encoding(content), "replace")
     return [token for line in text.splitlines() if (token := line.strip())]
 

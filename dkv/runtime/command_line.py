@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import math
 import re
 from collections.abc import Mapping
@@ -63,6 +62,8 @@ class CommandsByTask(click.Group):
         """Suggest the nearest commands for a typo. click's own suggestions miss commands that load lazily."""
         name = args[0]
         if not (context.resilient_parsing or name.startswith("-") or self.get_command(context, name)):
+            import difflib  # Imported late, so that commands start faster.
+
             close = " or ".join(map(repr, difflib.get_close_matches(name, self.list_commands(context))))
             context.fail(f"No such command {quoted(name)}." + (f" Did you mean {close}?" if close else ""))
         return super().resolve_command(context, args)

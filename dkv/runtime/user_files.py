@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -27,6 +26,8 @@ def pem_encoding_hint(*paths: str | os.PathLike[str]) -> str:
 
     OpenSSL cannot parse such a file, and reports only that it found nothing in it.
     """
+    import json  # Imported late, so that commands start faster.
+
     for path in filter(os.path.isfile, paths):
         with suppress(OSError), open(path, "rb") as file:
             if not (encoding := json.detect_encoding(file.read(4))).startswith("utf-8"):
