@@ -8,12 +8,12 @@ was left in ``/tmp``, or came with a checkout, could send the user's token and v
 
 from __future__ import annotations
 
-import json
 import os
-import shlex
 import stat
 from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 from dkv.client.kernel.nodes import parse_address
 
@@ -35,6 +35,8 @@ class LocalCluster:
     @property
     def export(self) -> str:
         """The shell command after which ``dkv`` reaches this cluster from any folder."""
+        import shlex  # Imported late, so that commands start faster.
+
         values = {"DKV_NODES": ",".join(self.addresses), "DKV_TLS_CA": self.tls_ca, "DKV_TOKEN_FILE": self.token_file}
         return " ".join(["export", *(f"{name}={shlex.quote(value)}" for name, value in values.items() if value)])
 
@@ -48,7 +50,7 @@ def find_local_cluster() -> LocalCluster | None:
         if not (all(map(_is_own, (run_dir, roster_file, lock))) and _is_held(lock)):
             return None
         with roster_file.open("rb") as file:
-            roster = json.loads(file.read(ROSTER_BYTES_MAX))
+            roster = msgspec.json.decode(file.read(ROSTER_BYTES_MAX))
         if roster.get("system", "dkv") != "dkv":
             return None
         return LocalCluster(

@@ -6,7 +6,6 @@ Invariant: a command never prints its help and exits 0 where ``-h`` may have bee
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Mapping
 
 import click
@@ -60,6 +59,8 @@ class RunsCommand(TakesData):
         command = args[start:]
         unclear = [word for word in command if _is_option(word)]
         if unclear and command[1] != "--" and not context.resilient_parsing:
+            import shlex  # Imported late, so that commands start faster.
+
             ours, theirs = self._split_options(command)
             text = f"{unclear[0]!r} may be meant for dkv or for {command[0]!r}; nothing was run."
             if ours:

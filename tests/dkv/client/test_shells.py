@@ -352,6 +352,13 @@ def test_importing_a_client_leaves_heavy_modules_alone() -> None:
         _ = dkv.client.NoSuchName
 
 
+@pytest.mark.slow
+def test_dkv_get_imports_nothing_that_only_tokens_and_errors_need(node: Any) -> None:
+    loaded = "[name for name in ('difflib', 'json', 'secrets', 'shlex') if name in sys.modules]"
+    code = f"import atexit, sys, dkv.__main__; atexit.register(lambda: print({loaded})); dkv.__main__.main()"
+    assert run_python(code, "get", "k", "--nodes", node.address) == "v[]\n"
+
+
 def test_all_errors_of_nodes_are_public() -> None:
     names = {kind.__name__ for kind in ERRORS.values()}
     assert names <= set(dkv.client.__all__)
