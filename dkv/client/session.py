@@ -121,6 +121,8 @@ class Session:
         self._clock = clock
         self._rng = rng
         self._releases: dict[int, ReleaseQueue] = {}
+        self._releases_in_threads: dict[int, ReleaseQueue] = {}
+        """The queues of the clients that work for this one in threads. They must not wait for a busy event loop."""
         self._owner_nodes: Nodes | None = None
         """The nodes of the client for which this one works in a thread."""
 
@@ -128,6 +130,7 @@ class Session:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
         self.scans = OpenScans()
         self._releases = {}
+        self._releases_in_threads = {}
         self._rng = rng
         self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
         self.process = process_in(pid, self.process)
@@ -135,12 +138,12 @@ class Session:
     def share_access(self, other: Session) -> None:
         """Work on behalf of ``other``. Call this before the first request.
 
-        The two share the access token with its replacements, the queues of releases, and the members that ``other``
-        learns while this session has only one address.
+        The two share the access token with its replacements, and the members that ``other`` learns while this session
+        has only one address. All sessions that work for ``other`` share their queues of releases.
         """
         self.access = other.access
         self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
-        self._releases = other._releases
+        self._releases = other._releases_in_threads
         self._owner_nodes = other.nodes
 
     def settings(self) -> dict[str, Any]:

@@ -7,10 +7,10 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from dkv.client import Client
+from dkv.client import AsyncClient, Client
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking import releases
-from dkv.client.locking.locks import WAITING_TTL_S
+from dkv.client.locking.locks import WAITING_TTL_S, give_back
 from dkv.client.locking.releases import ATTEMPTS_MAX, IN_FLIGHT_MAX, Release, ReleaseQueue
 from dkv.errors import CasMismatch, DkvError, Forbidden, Timeout, UnknownOutcome, Unreachable
 from tests.dkv.client.conftest import Answer
@@ -160,3 +160,11 @@ def test_a_try_for_a_lock_asks_for_its_full_ttl_only_once_it_has_the_lock(node):
     with Client(node.address) as client, client.lock("a", ttl=600).acquire(blocking=False):
         asked, renewed = (parse_qs(urlsplit(each.path).query) for each in node.seen)
     assert (float(asked["ttl"][0]), float(renewed["ttl"][0]), renewed["token"]) == (WAITING_TTL_S, 600, ["7"])
+
+
+def test_cancelled_releases_share_a_queue_in_which_they_do_not_wait_for_the_event_loop():
+    client = AsyncClient("127.0.0.1:1")
+    call = give_back("a", "me")
+    one, other = (client._blocking_client()._session.release_queue(call) for _ in range(2))
+    assert one is other
+    assert one is not client._session.release_queue(call)

@@ -1,12 +1,14 @@
 """A Python client keeps its cluster when its one address dies, and leaves nothing behind when it shuts down."""
 
 import asyncio
+import os
 import signal
 from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, Client, DkvError
+from dkv.client.locking import locks
 from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
 
 pytestmark = pytest.mark.slow
@@ -93,3 +95,21 @@ def test_a_young_client_goes_on_after_its_only_address_has_died(start):
         leader.end(signal.SIGKILL)
         client.set("a", "3")
         assert client.get("a") == "3"
+
+
+def test_a_try_that_a_frozen_node_grants_late_blocks_the_lock_only_briefly(start, monkeypatch):
+    node = start("n1")
+    with Client(address_of(node), PATIENCE_S) as client:
+        with client.lock("earlier"):  # It leaves a connection open, which the frozen node will read.
+            pass
+        with monkeypatch.context() as patch:
+            patch.setattr(locks, "WAITING_TTL_S", 1.0)
+            patch.setattr(locks, "ANSWER_TIMEOUT_S", 0.3)
+            patch.setattr(locks, "RELEASE_TIMEOUT_S", 0.1)
+            node.child.send_signal(signal.SIGSTOP)
+            os.waitpid(node.child.pid, os.WUNTRACED)
+            with pytest.raises(DkvError):
+                client.lock("tried", ttl=600).acquire(blocking=False)
+            node.child.send_signal(signal.SIGCONT)
+        client.set("after", "the late request")
+        eventually(lambda: client.lock_state("tried").holder, None)
