@@ -265,7 +265,15 @@ class Session:
         routes = self.nodes.routes
         return routes.group_of(slot_of(key)) if routes.is_sharded else HOME
 
-    def watching(self, prefix: str, token: str | None, key: str | None = None, timeout_s: float = math.inf) -> Watching:
+    def watching(
+        self,
+        prefix: str,
+        token: str | None,
+        key: str | None = None,
+        timeout_s: float = math.inf,
+        *,
+        whole_batches: bool = False,
+    ) -> Watching:
         """Return the state machine of a watch, which a node must accept within the session's timeout and its own."""
         now = self._clock()
         return Watching(
@@ -278,6 +286,7 @@ class Session:
             first_s=min(self.timeout_s, timeout_s + GRACE_S),
             headers=self.access.headers,
             key=key,
+            whole_batches=whole_batches,
             probes=self.probes,
             new_credentials=self.access.after_refusal,
         )
