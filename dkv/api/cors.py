@@ -20,6 +20,7 @@ from dkv.api.exchange import (
     HOST,
     KEEPS_TOKEN,
     ORIGIN,
+    PING,
     REQUEST_ID,
     TIMEOUT,
     Exchange,
@@ -33,11 +34,11 @@ KEPT_S: Final = 600
 """How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
-_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", TIMEOUT, REQUEST_ID))
+_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", PING, TIMEOUT, REQUEST_ID))
 _EXPOSED_HEADERS: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
-    "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Read-Here, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, "
-    "X-Request-Id"
+    "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-More, X-DKV-Node, X-DKV-Ping, X-DKV-Read-Here, X-DKV-Revision, "
+    "X-DKV-Shards, X-DKV-Term, X-Request-Id"
 )
 """The reply headers that a script may read, in addition to those that CORS always allows."""
 
