@@ -16,6 +16,7 @@ from dkv.api.response import EVENTS
 from dkv.api.unsent import LARGE_BYTES
 from dkv.errors import Compacted, DkvError
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
+from dkv.protocol.watch_streams import LEADERLESS_PING, PING
 from dkv.watch.merge import Offsets, PlacedChange
 
 CHUNK_BYTES: Final = 64 * 1024
@@ -31,6 +32,7 @@ RETRY_MS: Final = 500
 class Event(msgspec.Struct, gc=False, omit_defaults=True):
     """One change. ``kind`` is set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``revision`` is that
     of the entry that made the change. Only a set has ``val``. ``encoding`` and ``type`` mark a value that is bytes.
+    ``more`` says that the next event is of the same entry.
     """
 
     kind: str
@@ -39,6 +41,7 @@ class Event(msgspec.Struct, gc=False, omit_defaults=True):
     val: str | msgspec.UnsetType = msgspec.UNSET
     encoding: str | msgspec.UnsetType = msgspec.UNSET
     type: str | msgspec.UnsetType = msgspec.UNSET
+    more: bool = False
 
 
 class End(msgspec.Struct, gc=False):
@@ -79,12 +82,12 @@ class EventStream:
     def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, bytes, int]:
         parts: list[bytes] = []
         size_bytes = 0
-        for change, cursor in changes:
+        for change, cursor, more in changes:
             id_line = b"id: %s\n" % self._token(cursor).encode()
             if len(change.record) >= LARGE_BYTES:
                 parts.append(id_line)
-                return b"".join(parts), self._large_data_line(change), len(parts)
-            parts.append(id_line + _data_line(change))
+                return b"".join(parts), self._large_data_line(change, more), len(parts)
+            parts.append(id_line + _data_line(change, more))
             size_bytes += len(parts[-1])
             if size_bytes >= CHUNK_BYTES:
                 break
@@ -102,6 +105,10 @@ class EventStream:
 
     def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
         return end_event(why) if place is None else self.progress(place) + end_event(why)
+
+
+def ping(*, is_leaderless: bool) -> bytes:
+    return (LEADERLESS_PING if is_leaderless else PING) + b"\n\n"
 
 
 def end_event(why: DkvError, *, retryable: bool = True) -> bytes:
@@ -123,15 +130,15 @@ def put_off(why: DkvError) -> bytes:
     return b"retry: %d\n%s" % (max(RETRY_MS, round((why.retry_after_s or 0.0) * 1000)), end_event(why))
 
 
-def _data_line(change: Change) -> bytes:
-    return b"data: %s\n\n" % _encode(_event(change))
+def _data_line(change: Change, more: bool) -> bytes:
+    return b"data: %s\n\n" % _encode(_event(change, more))
 
 
-def _event(change: Change) -> Event:
+def _event(change: Change, more: bool) -> Event:
     ended = _REMOVAL_KINDS.get(change.record)
     if ended is not None:
-        return Event(ended, change.key, change.place.index)
+        return Event(ended, change.key, change.place.index, more=more)
     row = row_of(change)
     if isinstance(row.value, bytes):
-        return Event("set", change.key, row.revision, b64encode(row.value).decode(), BASE64, "bytes")
-    return Event("set", change.key, row.revision, row.value)
+        return Event("set", change.key, row.revision, b64encode(row.value).decode(), BASE64, "bytes", more)
+    return Event("set", change.key, row.revision, row.value, more=more)

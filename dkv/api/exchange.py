@@ -30,7 +30,7 @@ from dkv.api.proxies import NO_PROXIES, TrustedProxies
 from dkv.api.stamps import Stamp
 from dkv.errors import BadRequest, SlowRequest
 from dkv.kv.commands import BeyondCeiling
-from dkv.protocol import auth, cluster_header, marks, pipelining
+from dkv.protocol import auth, cluster_header, marks, pipelining, watch_streams
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import Progress
 from dkv.runtime.clock import NEVER, Clock
@@ -54,6 +54,7 @@ CLUSTER_STRICT: Final = istr(cluster_header.STRICT_HEADER)
 HOST: Final = istr("Host")
 KEEP_ALIVE: Final = istr(pipelining.HEADER)
 LAST_EVENT_ID: Final = istr("Last-Event-ID")
+PING: Final = istr(watch_streams.PING_HEADER)
 ORIGIN: Final = istr("Origin")
 FETCH_SITE: Final = istr("Sec-Fetch-Site")
 IF_MATCH: Final = istr("If-Match")

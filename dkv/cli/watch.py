@@ -89,6 +89,8 @@ def _show(event: WatchEvent) -> None:
 def _show_json(event: WatchEvent) -> None:
     value = {} if event.val is None else json_value(event.val)
     document = {"kind": event.kind, "key": event.key, **value, "revision": event.revision, "token": event.token}
+    if event.more:
+        document["more"] = True
     write_bytes(json_line(document))
 
 

@@ -23,6 +23,7 @@ from dkv.client.requests.tokens import TokenInfo
 from dkv.client.requests.txn import Delete, Get, Incr, Set, Txn, TxnResult
 from dkv.client.session import Row
 from dkv.client.sync import Client
+from dkv.client.watches.mirror import AsyncMirror, Mirror
 from dkv.client.watches.watch_sync import Watch
 from dkv.client.watches.watching import WatchEvent
 from dkv.errors import (
@@ -82,6 +83,7 @@ __all__ = [
     "AsyncClient",
     "AsyncEphemeral",
     "AsyncLock",
+    "AsyncMirror",
     "AsyncScan",
     "BadArgument",
     "BadRequest",
@@ -116,6 +118,7 @@ __all__ = [
     "MarkExpired",
     "MembershipRefused",
     "MethodNotAllowed",
+    "Mirror",
     "Misdirected",
     "NoLeader",
     "NoSpace",

@@ -51,6 +51,7 @@ from dkv.client.transport.connection_aio import Exchange
 from dkv.client.transport.pool_aio import Pool
 from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
+from dkv.client.watches.mirror import AsyncMirror
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
@@ -256,11 +257,19 @@ class AsyncClient(Configured):
         ...     async for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session = self._session
         timeout_s = math.inf if timeout is None else arguments.timeout("timeout", timeout)
-        with self._lock:
-            watching = session.watching(prefix, token, key, timeout_s)
-        return AsyncWatch(watching, self._lock, self._clock, self._resources, self._learn_members, timeout_s)
+        return self._watch(prefix, token, key, timeout_s)
+
+    def mirror(self, prefix: str = "") -> AsyncMirror:
+        """Return a read-only mapping of the keys that begin with ``prefix``, which follows them while a block runs.
+
+        It is loaded when the block begins, and never shows a part of a batch or transaction. In a sharded cluster that
+        holds within one ``{tag}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
+
+        >>> async with client.mirror("config/") as config:  # doctest: +SKIP
+        ...     print(config.get("config/colour"))
+        """
+        return AsyncMirror(prefix, self.scan, partial(self._watch, whole_batches=True))
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -496,6 +505,20 @@ class AsyncClient(Configured):
         with self._lock:
             if session.nodes.is_of_own_cluster(reply.headers):
                 session.probes.hear_members(reply)
+
+    def _watch(
+        self,
+        prefix: str,
+        token: str | None,
+        key: str | None = None,
+        timeout_s: float = math.inf,
+        *,
+        whole_batches: bool = False,
+    ) -> AsyncWatch:
+        session = self._session
+        with self._lock:
+            watching = session.watching(prefix, token, key, timeout_s, whole_batches=whole_batches)
+        return AsyncWatch(watching, self._lock, self._clock, self._resources, self._learn_members, timeout_s)
 
     def _scan(self, paging: Paging[T]) -> AsyncScan[T]:
         scan = AsyncScan(paging, self._page)

@@ -49,6 +49,7 @@ from dkv.client.settings import Configured
 from dkv.client.transport.pool_sync import Exchange, Pool
 from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
+from dkv.client.watches.mirror import Mirror
 from dkv.client.watches.watch_sync import Watch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
@@ -270,11 +271,19 @@ class Client(Configured):
         ...     for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session = self._session
         timeout_s = math.inf if timeout is None else arguments.timeout("timeout", timeout)
-        with self._lock:
-            watching = session.watching(prefix, token, key, timeout_s)
-        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.permits)
+        return self._watch(prefix, token, key, timeout_s)
+
+    def mirror(self, prefix: str = "") -> Mirror:
+        """Return a read-only mapping of the keys that begin with ``prefix``, which follows them while a block runs.
+
+        It is loaded when the block begins, and never shows a part of a batch or transaction. In a sharded cluster that
+        holds within one ``{tag}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
+
+        >>> with client.mirror("config/") as config:  # doctest: +SKIP
+        ...     print(config.get("config/colour"))
+        """
+        return Mirror(prefix, self.scan, partial(self._watch, whole_batches=True))
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -462,6 +471,20 @@ class Client(Configured):
         if call.is_release:
             return releases.send(self._session.release_queue(call), partial(self._run, call, None), timeout_s)
         return self._run(call, None, timeout_s)
+
+    def _watch(
+        self,
+        prefix: str,
+        token: str | None,
+        key: str | None = None,
+        timeout_s: float = math.inf,
+        *,
+        whole_batches: bool = False,
+    ) -> Watch:
+        session = self._session
+        with self._lock:
+            watching = session.watching(prefix, token, key, timeout_s, whole_batches=whole_batches)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.permits)
 
     def _scan(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]] | None = None) -> Scan[T]:
         scan = Scan(paging, fetch or self._page)

@@ -16,6 +16,9 @@ from dkv.watch.watchers import BEAT_S
 PROBE_BEATS = round(1.0 / BEAT_S)
 """The number of beats between two reads. One read serves all watchers of the node."""
 
+FREQUENT_PROBE_BEATS = 2
+"""The same while some watchers get pings. An election of up to 1.3 s then does not make a read overdue."""
+
 CUT_OFF_S = 4.0
 """A node without a successful read for this long is cut off. It allows for the second between two reads, plus two
 elections.
@@ -29,10 +32,11 @@ class Contact:
     def __init__(self) -> None:
         self._beats = self._proven_beat = 0
 
-    def beat(self) -> Probe | None:
+    def beat(self, *, has_pings: bool = False) -> Probe | None:
         """Count one beat. If a read is due, return the ticket (callback) with which the caller should start it."""
         self._beats += 1
-        return None if self._beats % PROBE_BEATS else self.probe()
+        interval_beats = FREQUENT_PROBE_BEATS if has_pings else PROBE_BEATS
+        return None if self._beats % interval_beats else self.probe()
 
     def probe(self) -> Probe:
         """Return the ticket for a read that begins now."""
@@ -44,8 +48,8 @@ class Contact:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether a successful read is overdue. A new watch then waits for a read of its own."""
-        return self._beats - self._proven_beat >= 2 * PROBE_BEATS
+        """Whether a successful read is overdue. Pings then say so, and a new watch waits for a read of its own."""
+        return self._beats - self._proven_beat >= 1.5 * PROBE_BEATS
 
     @property
     def is_cut_off(self) -> bool:

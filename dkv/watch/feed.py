@@ -210,12 +210,17 @@ class Feed:
             for follow in self._followers:
                 follow()
 
-    def beat(self, now: float) -> NoLeader | None:
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether this node may have lost its leader. It goes on serving its watchers until ``beat`` says otherwise."""
+        return self._contact.is_overdue
+
+    def beat(self, now: float, *, has_pings: bool = False) -> NoLeader | None:
         """Check that this node still hears from the leaders. Call it every ``BEAT_S`` while there are watchers.
 
         If the node is cut off, return the error with which the caller must end all watches.
         """
-        if (probe := self._contact.beat()) is not None:
+        if (probe := self._contact.beat(has_pings=has_pings)) is not None:
             with suppress(Busy):
                 self._store.begin_index(probe, deadline=now + CUT_OFF_S)
         if self._contact.is_cut_off:

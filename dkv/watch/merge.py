@@ -30,10 +30,18 @@ START: Final = Place(0)
 
 
 class PlacedChange(NamedTuple):
-    """A change, and the cursor just after it."""
+    """A change, and the cursor just after it. ``more`` says that its reader's next change is of the same entry."""
 
     change: Change
     cursor: Offsets
+    more: bool
+
+
+class Selection(NamedTuple):
+    """The keys of a watch: those that begin with ``prefix``, or only that key itself if ``is_exact``."""
+
+    prefix: str
+    is_exact: bool
 
 
 class Track(Protocol):
@@ -131,22 +139,64 @@ class Merge:
         self.published = tuple([Place(last_whole_entry(place)) for place in places])
         return self.published != before
 
-    def read(self, cursor: Offsets, prefix: str, count_max: int) -> tuple[list[PlacedChange], Offsets]:
-        """Return up to ``count_max`` changes under ``prefix``, and the cursor from which to go on.
+    def read(
+        self, cursor: Offsets, prefix: str, count_max: int, *, is_exact: bool = False
+    ) -> tuple[list[PlacedChange], Offsets]:
+        """Return up to ``count_max`` changes of this ``Selection``, and the cursor from which to go on.
 
-        The cursor stays the same once nothing is left to read.
+        The cursor stays the same once nothing is left to read. An entry that the cursor lies in is finished first, so
+        that no change of another group comes between those of one batch.
         """
         places = list(self.padded(cursor))
+        keys = Selection(prefix, is_exact)
         groups = len(self.published)
         batch: list[PlacedChange] = []
+        if groups > 1 and not self._finish_entries(places, keys, batch, count_max):
+            return batch, tuple(places)
         first = hash(cursor)  # Vary the group that is read first, or a slow reader might never get to the others.
         for offset in range(groups):
             at = (first + offset) % groups
-            if not self._read_track(places, at, prefix, batch, count_max) or len(batch) == count_max:
+            if not self._read_track(places, at, keys, batch, count_max) or len(batch) == count_max:
                 break
         return batch, tuple(places)
 
-    def _read_track(self, places: list[Place], at: int, prefix: str, batch: list[PlacedChange], count_max: int) -> bool:
+    def _finish_entries(self, places: list[Place], keys: Selection, batch: list[PlacedChange], count_max: int) -> bool:
+        """Append the rest of each published entry that ``places`` lies in. Returns whether there is room for more."""
+        for at, published in enumerate(self.published):
+            inside = places[at]
+            if inside.count and inside.index <= published.index:
+                reached = self._read_changes(places, at, inside.index, keys, batch, count_max)
+                if reached != Place(inside.index) or len(batch) == count_max:
+                    return False
+        return True
+
+    def _read_changes(
+        self, places: list[Place], at: int, until: int, keys: Selection, batch: list[PlacedChange], count_max: int
+    ) -> Place:
+        """Append the changes of track ``at`` up to the entry ``until``, and move ``places`` past the last one.
+
+        Returns the place from which to go on, as ``History.read`` does.
+        """
+        history = self.tracks[at].history
+        changes, reached = history.read(places[at], keys.prefix, until, count_max - len(batch))
+        if not changes:
+            return reached
+        end = changes[-1].place
+        changes = _selected(changes, keys)
+        for number, change in enumerate(changes, 1):
+            entry = change.place.index
+            if number < len(changes):
+                more = changes[number].place.index == entry
+            else:
+                more = reached.index == entry and _has_more(history, reached, keys)
+            places[at] = change.place
+            batch.append(PlacedChange(change, tuple(places), more))
+        places[at] = end
+        return reached
+
+    def _read_track(
+        self, places: list[Place], at: int, keys: Selection, batch: list[PlacedChange], count_max: int
+    ) -> bool:
         """Append the changes of track ``at`` to ``batch``, up to its next barrier, and cross that barrier if possible.
 
         Updates ``places``. Returns False if the history returned only a part of those changes, so that ``read`` should
@@ -159,16 +209,14 @@ class Merge:
             return True
         if (crossing := history.next_crossing(place, until)) is not None:
             until = crossing.revision
-        changes, place = history.read(place, prefix, until, count_max - len(batch))
-        for change in changes:
-            places[at] = change.place
-            batch.append(PlacedChange(change, tuple(places)))
+        place = self._read_changes(places, at, until, keys, batch, count_max)
         if crossing is None or place != Place(until):
             places[at] = place
             return place == Place(until)
         places[at] = crossing.before
-        if (deletion := _deletion_in(self._cross(places, at, crossing), prefix)) is not None:
-            batch.append(PlacedChange(deletion, tuple(places)))
+        deletion = _deletion_in(self._cross(places, at, crossing), keys.prefix)
+        if deletion is not None and _selected([deletion], keys):
+            batch.append(PlacedChange(deletion, tuple(places), False))
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
@@ -218,6 +266,19 @@ class Merge:
                 cleared.update(track.history.cleared_between(after.index, until.index))
         keys += cleared
         return keys, cleared
+
+
+def _selected(changes: list[Change], keys: Selection) -> list[Change]:
+    """Narrow changes under the prefix down to ``keys``. One key has its own changes, and deleted prefixes of it."""
+    return [each for each in changes if keys.prefix.startswith(each.key)] if keys.is_exact else changes
+
+
+def _has_more(history: History, place: Place, keys: Selection) -> bool:
+    """Whether the entry that ``place`` lies in has a further change of ``keys``."""
+    if not place.count:
+        return False
+    count_max = len(history) if keys.is_exact else 1
+    return bool(_selected(history.read(place, keys.prefix, place.index, count_max)[0], keys))
 
 
 def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:

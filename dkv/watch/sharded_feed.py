@@ -12,7 +12,7 @@ from typing import Final
 
 from dkv.errors import BadRequest, Compacted, DkvError, NoLeader, Outcome, Timeout
 from dkv.kv.commands import Row
-from dkv.kv.history import Place, last_whole_entry
+from dkv.kv.history import Place
 from dkv.kv.sharded.key_sets import NO_DELETION
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
@@ -285,12 +285,11 @@ class ShardedFeed:
         return values(await self._snapshot_reads.ask_all([Survey(*each) for each in afters.items()], Outline, deadline))
 
     def _lagging(self, places: Mapping[GroupId, Place]) -> list[GroupId]:
+        """Return the groups that are not published up to ``places``, including the rest of a half-read entry."""
         published = self._merge.padded(self._merge.published)
         unplaced = [mirror.group for mirror in self._mirrors if not mirror.is_placed]
         return [
-            group
-            for group, place in places.items()
-            if group in unplaced or published[group - 1].index < last_whole_entry(place)
+            group for group, place in places.items() if group in unplaced or published[group - 1].index < place.index
         ]
 
     async def _catch_up_to(self, places: Mapping[GroupId, Place]) -> None:

@@ -311,9 +311,7 @@ class Watchers:
             cohort.ends = True
             cohort.left = list(cohort.watchers)
             return True
-        changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES)
-        if cohort.is_exact:  # What is left are the key's own changes, and deleted prefixes of it.
-            changes = [each for each in changes if cohort.prefix.startswith(each.change.key)]
+        changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES, is_exact=cohort.is_exact)
         if changes:
             cohort.chunk, cohort.shared, count = self._wording.changes(changes)
             if count < len(changes):

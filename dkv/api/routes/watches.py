@@ -21,8 +21,8 @@ from dkv.api.admission.limits import Limits
 from dkv.api.admission.long_requests import Room, stopping
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
-from dkv.api.events import EventStream, end_event, is_event_source
-from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, Exchange
+from dkv.api.events import EventStream, end_event, is_event_source, ping
+from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, PING, Exchange
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.forwarding.relays import RELAYS_MAX, Relay, last_id
 from dkv.api.forwarding.repeats import loses_token
@@ -34,6 +34,7 @@ from dkv.api.routing import Need, Resource
 from dkv.api.unsent import PROGRESS_BYTES, Unsent
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere
 from dkv.kv.history import last_whole_entry
+from dkv.protocol.watch_streams import HEARTBEAT_HEADER, MORE_HEADER, PING_HEADER
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
 from dkv.runtime import linux
@@ -43,6 +44,7 @@ from dkv.slots import HOME
 from dkv.store.store import Store
 from dkv.watch.feed import Feed
 from dkv.watch.merge import Offsets
+from dkv.watch.pings import PING_S, Pings
 from dkv.watch.watchers import BEAT_S, HEARTBEAT_S, STUCK_S, Cohort, Watchers
 
 SEND_BUFFER_BYTES: Final = 64 * 1024
@@ -51,12 +53,11 @@ SEND_BUFFER_BYTES: Final = 64 * 1024
 DEAD_MS: Final = 30_000
 """The kernel drops a watcher's connection when the client's machine has not responded for this long."""
 
-HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
-"""The reply header that gives the seconds between two heartbeats, so that a client can detect a dead connection."""
-
 _CONTENT: Final = (
     f"Content-Type: {EVENTS}; charset=utf-8\r\nX-Accel-Buffering: no\r\n{HEARTBEAT_HEADER}: {HEARTBEAT_S:g}\r\n"
 )
+_OWN_CONTENT: Final = f"{_CONTENT}{MORE_HEADER}: 1\r\n"
+"""The headers of a stream that is not relayed. The events of a relay may come from a version that lacks ``more``."""
 
 
 # Connections
@@ -67,6 +68,7 @@ class Caller(NamedTuple):
 
     authorization: str
     takes_chunks: bool
+    gets_pings: bool = False
 
 
 class Stream(asyncio.Protocol):
@@ -107,6 +109,11 @@ class Stream(asyncio.Protocol):
         except Exception as error:
             end_connection(self._transport, error)
         return self._is_writable
+
+    def ping(self, data: bytes) -> None:
+        """Write a ping, unless earlier data still wait for the client."""
+        if self._is_writable:
+            self.write(data)
 
     def end(self, data: bytes) -> None:
         if not self._transport.is_closing():
@@ -158,6 +165,7 @@ class Streams:
         """The streams that are relayed from another node, each with its task, and an event that is set when the client
         reads.
         """
+        self.pings: Pings[Stream] = Pings()
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -241,6 +249,8 @@ class Streams:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         linux.give_up_after(sock, DEAD_MS)
         transport.set_write_buffer_limits(high=0)
+        if caller.gets_pings:
+            self.pings.add(stream, self._clock.now())
         return stream
 
     def _serve(self, stream: Stream, feed: Feed, place: Offsets) -> None:
@@ -268,6 +278,7 @@ class Streams:
         """Forget a stream whose connection has ended."""
         self._open.pop(stream, None)
         self.places.watching -= 1
+        self.pings.remove(stream)
         if stream in self._relayed:
             self._relayed.pop(stream)[0].cancel()
         elif self._watchers is not None:
@@ -305,15 +316,28 @@ class Streams:
         self._soon = None
         assert self._watchers is not None, "a step without watchers"
         self._end_unauthorized(self._watchers)
-        if self._watchers.step():
+        has_more_pings = bool(self.pings) and self._send_pings()
+        if self._watchers.step() or has_more_pings:
             self._wake()
+
+    def _send_pings(self) -> bool:
+        """Send one slice of the pings that are due. Returns whether more are due."""
+        now = self._clock.now()
+        if not self.pings.has_due(now):
+            return False
+        data = ping(is_leaderless=self.pings.is_leaderless)
+        for stream in self.pings.take_slice(now):
+            stream.ping(data)
+        return self.pings.has_due(now)
 
     def _beat(self) -> None:
         self._timer = None
         assert self._watchers is not None, "a heartbeat without watchers"
-        if not self._room.is_closed and (lost_contact := self._feed.beat(self._clock.now())) is not None:
+        now = self._clock.now()
+        if not self._room.is_closed and (lost_contact := self._feed.beat(now, has_pings=bool(self.pings))) is not None:
             self.send_away(lost_contact)
-        if self._watchers.beat():
+        self.pings.report(now, is_leaderless=self._feed.is_leaderless)
+        if self._watchers.beat() or self.pings.has_due(now):
             self._wake()
         if self._open:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
@@ -391,12 +415,16 @@ class WatchRoutes:
         """Make the response that begins the stream. Raises ``Busy``, ``Unauthorized`` or ``Forbidden``."""
         self._guard.check_read(exchange, (plan.prefix,))
         self.streams.check_room()
-        return self._stream(exchange, partial(self.streams.begin, self.ready_feed(), plan, place))
+        return self._stream(exchange, _OWN_CONTENT, partial(self.streams.begin, self.ready_feed(), plan, place))
 
-    def _stream(self, exchange: Exchange, begin: Callable[[Caller, asyncio.Transport], None]) -> Response:
-        caller = Caller(exchange.headers.get(AUTHORIZATION, ""), exchange.takes_chunks)
-        head = self._envelope.head(exchange, _CONTENT + "Transfer-Encoding: chunked\r\n" * caller.takes_chunks)
-        return StreamedResponse(head, partial(begin, caller))
+    def _stream(self, exchange: Exchange, headers: str, begin: Callable[[Caller, asyncio.Transport], None]) -> Response:
+        gets_pings = exchange.headers.get(PING) == "1" and self.streams.pings.has_room
+        caller = Caller(exchange.headers.get(AUTHORIZATION, ""), exchange.takes_chunks, gets_pings)
+        if caller.gets_pings:
+            headers += f"{PING_HEADER}: {PING_S:g}\r\n"
+        if caller.takes_chunks:
+            headers += "Transfer-Encoding: chunked\r\n"
+        return StreamedResponse(self._envelope.head(exchange, headers), partial(begin, caller))
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(WATCH.parameters)
@@ -408,7 +436,7 @@ class WatchRoutes:
         except Compacted as error:
             return await self._elsewhere(exchange, plan, error)
         if exchange.method == "HEAD":
-            return Response(200, self._envelope.head(exchange, _CONTENT), b"")
+            return Response(200, self._envelope.head(exchange, _OWN_CONTENT), b"")
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
@@ -430,7 +458,7 @@ class WatchRoutes:
             self.streams.check_room(for_relay=True)
             relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.keys.view().node)
             locate = partial(self._locate, plan.prefix)
-            return self._stream(exchange, partial(self.streams.relay, feed, plan, relay, locate))
+            return self._stream(exchange, _CONTENT, partial(self.streams.relay, feed, plan, relay, locate))
         moved = HistoryElsewhere(f"This node no longer has the changes after your position, but {node.id} does.")
         moved.details["node"] = {"id": node.id, "rest": node.rest}
         return self._envelope.error(

@@ -13,12 +13,13 @@ from types import TracebackType
 from typing import Any
 
 from dkv.client.loop_resources import LoopResources
-from dkv.client.requests.protocol import Request
+from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import Raise, Wait
 from dkv.client.transport.dialling import is_refused
 from dkv.client.transport.pacing import NoPermit, check_spare_files
 from dkv.client.transport.stream_aio import Stream
 from dkv.client.waits import GRACE_S
+from dkv.client.watches.failover import CHECK_S
 from dkv.client.watches.watching import (
     ATTEMPT_S,
     BrokenStream,
@@ -34,6 +35,53 @@ from dkv.runtime.certificates import explain
 
 SECOND_LOOK_S = 0.005
 """A blocked event loop may end a wait before it has read what arrived meanwhile. So a short second wait follows."""
+
+
+class _Standby:
+    """A standby (``failover``). The result of ``task`` is the head of its reply, or None if none came."""
+
+    def __init__(self, connect: Connect, resources: LoopResources, watches: int) -> None:
+        """``watches`` is the number of the client's watches."""
+        self._watches = watches
+        self.node = connect.node
+        self.stream = resources.stream()
+        self.task = asyncio.create_task(self._open(connect, resources))
+
+    async def _open(self, connect: Connect, resources: LoopResources) -> Reply | None:
+        permits = resources.pool.permits(connect.node)
+        began_at = await permits.take(connect.timeout_s)
+        if began_at is None:
+            return None
+        try:
+            check_spare_files(self._watches)
+            async with asyncio.timeout(connect.timeout_s):
+                return await self.stream.open(resources.dialler, connect.node, _request_of(connect))
+        except (OSError, ValueError):
+            return None
+        finally:
+            permits.give_back(began_at)
+
+    @property
+    def reply(self) -> Reply | None:
+        return None if self.task.cancelled() else self.task.result()
+
+    def close(self) -> None:
+        self.stream.close()
+        if not self.task.get_loop().is_closed():
+            self.task.cancel()
+
+
+def _request_of(connect: Connect) -> Request:
+    return Request("GET", connect.path, headers=connect.headers)
+
+
+async def _read_within(response: Stream, timeout_s: float) -> bytes | None:
+    """Return the next bytes, or None if none arrive in time."""
+    for wait_s in (timeout_s, SECOND_LOOK_S):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                return await response.read()
+    return None
 
 
 class AsyncWatch:
@@ -63,6 +111,7 @@ class AsyncWatch:
         self._on_data = on_data
         self._step: asyncio.Task[None] | None = None
         self._response: Stream | None = None
+        self._standby: _Standby | None = None
         self._ends_at = time.monotonic() + timeout_s
         self._is_served = False
         """Whether a node has accepted the watch. Until then it has ``GRACE_S`` more, and ends with an error."""
@@ -109,6 +158,7 @@ class AsyncWatch:
     async def aclose(self) -> None:
         """End the watch, even while a task waits for the next event. Idempotent."""
         self._is_closed = True
+        self._watching.closed()
         await self._stop()
 
     async def __aenter__(self) -> AsyncWatch:
@@ -129,6 +179,8 @@ class AsyncWatch:
         """Hang up if the program drops the watch, as ``break`` does. The event loop would keep its connection open."""
         if self._response is not None:
             self._response.close_soon()
+        if self._standby is not None:
+            self._standby.stream.close_soon()
 
     def _left_s(self) -> float:
         now = time.monotonic()
@@ -210,13 +262,9 @@ class AsyncWatch:
         try:
             check_spare_files(self._watching.watches_of_client())
             async with asyncio.timeout(connect.timeout_s):
-                request = Request("GET", connect.path, headers=connect.headers)
-                reply = await stream.open(resources.dialler, connect.node, request)
+                reply = await stream.open(resources.dialler, connect.node, _request_of(connect))
                 if is_stream(reply):
-                    with self._lock:
-                        self._watching.opened(self._clock(), reply.headers)
-                    self._reader = StreamReader()
-                    self._response = stream
+                    self._accept(stream, reply)
                     return
                 if reply.status >= 300:
                     reply = await stream.whole()
@@ -233,29 +281,95 @@ class AsyncWatch:
         if refusal is not None:
             raise refusal
 
+    def _accept(self, stream: Stream, head: Reply) -> None:
+        """Read from this stream from now on, unless its node is too old. Raises ``WrongCluster``."""
+        with self._lock:
+            if self._watching.is_too_old(head):
+                self._watching.found_too_old(self._clock())
+                return
+            self._watching.opened(self._clock(), head.headers)
+        self._begin_reading(stream)
+
+    def _begin_reading(self, stream: Stream) -> None:
+        self._reader = self._watching.new_reader()
+        self._response = stream
+
     async def _read(self, response: Stream) -> None:
+        """Read until a token has arrived, or the stream has broken or been replaced. Pings do not end the step."""
         try:
-            async with asyncio.timeout(self._watching.silence_s):
+            while self._response is response and not self._received:
                 data = await self._receive(response)
-            if data:
-                self._watching.end_silence()
-                self._received += self._reader.feed(data)
-                self._is_served = True
-                await self._on_data()
-            else:
-                self._break(None)
+                if data:
+                    self._keep(data)
+                    await self._on_data()
+                elif data is not None:
+                    self._break(None)
         except (OSError, ValueError, BrokenStream) as error:
             self._break(error)
 
-    async def _receive(self, response: Stream) -> bytes:
-        """Return the next bytes, and note meanwhile if the heartbeat is overdue."""
-        if self._watching.late_s < self._watching.silence_s:
-            for wait_s in (self._watching.late_s, SECOND_LOOK_S):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        return await response.read()
-            self._watching.note_silence()
-        return await response.read()
+    def _keep(self, data: bytes) -> None:
+        self._watching.end_silence()
+        self._received += self._reader.feed(data)
+        self._is_served = True
+        if self._standby is not None:
+            has_events = any(event is not None for _, event in self._received)
+            if has_events or not self._reader.is_leaderless:
+                self._drop_standby()
+
+    async def _receive(self, response: Stream) -> bytes | None:
+        """Return the next bytes, or None if the watch has moved to a standby. Raises ``TimeoutError``.
+
+        An overdue heartbeat is noted meanwhile.
+        """
+        watching = self._watching
+        began_at = time.monotonic()
+        quiet_s = 0.0
+        while self._response is response:
+            must_notice_silence = not watching.is_silent and watching.late_s < watching.silence_s
+            left_s = (watching.late_s if must_notice_silence else watching.silence_s) - quiet_s
+            failover_in_s = self._failover_in_s(quiet_s)
+            if (data := await _read_within(response, min(left_s, failover_in_s))) is not None:
+                return data
+            if failover_in_s < left_s:
+                await self._fail_over()
+            elif must_notice_silence:
+                watching.note_silence()
+            else:
+                raise TimeoutError
+            quiet_s = time.monotonic() - began_at
+        return None
+
+    def _failover_in_s(self, quiet_s: float) -> float:
+        """Return the time until ``_fail_over`` has something to do."""
+        if self._standby is not None:
+            return 0.0 if self._standby.task.done() else CHECK_S
+        return self._watching.standby_due_in_s(self._reader, quiet_s, self._clock())
+
+    async def _fail_over(self) -> None:
+        """Open a standby, or settle the one that is done."""
+        if self._standby is None:
+            resources = await self._resources()
+            with self._lock:
+                connect = self._watching.standby(self._clock())
+            self._standby = _Standby(connect, resources, self._watching.watches_of_client())
+        elif self._standby.task.done():
+            self._settle(self._standby)
+
+    def _settle(self, standby: _Standby) -> None:
+        self._standby = None
+        with self._lock:
+            has_moved = self._watching.settle_standby(standby.node, standby.reply, self._clock())
+        if has_moved:
+            self._drop()
+            self._begin_reading(standby.stream)
+        else:
+            standby.close()
+
+    def _drop_standby(self) -> None:
+        standby, self._standby = self._standby, None
+        if standby is not None:
+            standby.close()
+            self._watching.drop_standby(self._clock())
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
@@ -264,6 +378,7 @@ class AsyncWatch:
             self._watching.broke(reason, self._clock(), is_refused=is_refused(error))
 
     def _drop(self) -> None:
+        self._drop_standby()
         response, self._response = self._response, None
         if response is not None:
             response.close()

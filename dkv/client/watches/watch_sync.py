@@ -14,18 +14,20 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from types import TracebackType
 from typing import NamedTuple
 
-from dkv.client.interruptions import raise_if_interruption
+from dkv.client.interruptions import raise_if_interruption, start_thread
 from dkv.client.mutexes import interruptible
-from dkv.client.requests.protocol import Request
+from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.transport.dialling import dial, is_refused
 from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.client.transport.pacing import Permits, check_spare_files
 from dkv.client.transport.pool_sync import wait_readable
 from dkv.client.waits import GRACE_S
+from dkv.client.watches.failover import CHECK_S
 from dkv.client.watches.watching import (
     BrokenStream,
     Connect,
@@ -52,6 +54,62 @@ class _Batch(NamedTuple):
 
     events: Iterator[tuple[str, WatchEvent]]
     end_token: str
+
+
+def _left_s(deadline: float) -> float:
+    return max(deadline - time.monotonic(), 0.0)
+
+
+def _request(sock: socket.socket, connect: Connect, response: StreamedReply, *, is_tls: bool) -> Reply:
+    """Send a watch's request, and read into ``response`` until its head is complete."""
+    sock.sendall(encoded(Target(connect.node, is_tls), Request("GET", connect.path, headers=connect.headers)))
+    while response.head is None:
+        response.feed(sock.recv(READ_BYTES))
+    return response.head
+
+
+class _Standby:
+    """A standby (``failover``). It connects in a thread, so that the reader goes on waiting for the first stream.
+
+    Once it ``is_done``, ``reply`` has the head of its reply, or None if none came.
+    """
+
+    def __init__(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits, watches: int) -> None:
+        """``watches`` is the number of the client's watches."""
+        self._watches = watches
+        self.node = connect.node
+        self.sock: socket.socket | None = None
+        self.response = StreamedReply()
+        self.reply: Reply | None = None
+        self.is_done = False
+        self._is_closed = False
+        thread = threading.Thread(target=self._open, args=(connect, tls, permits), name="dkv-standby", daemon=True)
+        try:
+            start_thread(thread)
+        except RuntimeError:  # The interpreter is ending, or the system has no thread left.
+            self.is_done = True
+
+    def _open(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits) -> None:
+        try:
+            with suppress(OSError, ValueError):
+                with permits.taken(connect.timeout_s):
+                    if self._is_closed:
+                        return
+                    check_spare_files(self._watches)
+                    self.sock = dial(connect.node, connect.timeout_s, tls, connect.timeout_s)
+                self.reply = _request(self.sock, connect, self.response, is_tls=tls is not None)
+        finally:
+            self.is_done = True
+            if self._is_closed:
+                self.close()
+
+    def close(self) -> None:
+        """Close the connection now, or else when the thread is done with it."""
+        self._is_closed = True
+        if self.is_done:
+            self.response.close()
+            if self.sock is not None:
+                self.sock.close()
 
 
 class Watch:
@@ -92,6 +150,7 @@ class Watch:
         self._pid = os.getpid()
         self._response: StreamedReply | None = None
         self._reader = StreamReader()
+        self._standby: _Standby | None = None
         self._token = watching.token
         self._batch = _Batch(iter(()), watching.token)
         self._is_in_step = True
@@ -163,6 +222,7 @@ class Watch:
     def close(self) -> None:
         """End the watch, even while a thread waits for the next event. Idempotent."""
         self._is_closed = True
+        self._watching.closed()
         with suppress(RuntimeError):  # It was closed before.
             self._pause.release()
         sock = self._sock
@@ -219,17 +279,10 @@ class Watch:
         try:
             sock = self._sock = self._dial(connect)
             sock.settimeout(self._within(connect.timeout_s))
-            target = Target(connect.node, self._tls is not None)
-            sock.sendall(encoded(target, Request("GET", connect.path, headers=connect.headers)))
             response = StreamedReply()
-            while (reply := response.head) is None:
-                response.feed(sock.recv(READ_BYTES))
+            reply = _request(sock, connect, response, is_tls=self._tls is not None)
             if is_stream(reply):
-                self._reader = StreamReader()
-                self._response = response
-                with self._lock:
-                    self._watching.opened(self._clock(), reply.headers)
-                self._heard_at = time.monotonic()
+                self._accept(response, reply)
                 return
             while reply.status >= 300 and not response.is_complete:
                 response.feed(sock.recv(READ_BYTES))
@@ -245,6 +298,22 @@ class Watch:
         if refusal is not None:
             raise refusal
 
+    def _accept(self, response: StreamedReply, head: Reply) -> None:
+        """Read from this stream from now on, unless its node is too old. Raises ``WrongCluster``."""
+        self._begin_reading(response)
+        if self._watching.is_too_old(head):
+            self._drop()
+            with self._lock:
+                self._watching.found_too_old(self._clock())
+        else:
+            with self._lock:
+                self._watching.opened(self._clock(), head.headers)
+
+    def _begin_reading(self, response: StreamedReply) -> None:
+        self._reader = self._watching.new_reader()
+        self._response = response
+        self._heard_at = time.monotonic()
+
     def _dial(self, connect: Connect) -> socket.socket:
         with ExitStack() as permit:
             try:
@@ -256,17 +325,23 @@ class Watch:
             return dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
 
     def _read(self, response: StreamedReply) -> None:
-        """Read from the stream once.
+        """Read from the stream once, or take the next step of a failover.
 
         The timeout counts from the last data received, so that a dead node is detected even if the program keeps
         interrupting its wait.
         """
         try:
             while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
-                if self._must_notice_silence():
-                    self._receive_or_note_silence(sock, response)
-                else:
-                    self._receive(sock, response, self._silence_left_s)
+                must_notice_silence = self._must_notice_silence()
+                left_s = self._late_left_s if must_notice_silence else self._silence_left_s
+                if (failover_in_s := self._failover_in_s()) < left_s():
+                    if not self._try_receive(sock, response, partial(_left_s, time.monotonic() + failover_in_s)):
+                        self._fail_over()
+                        return
+                elif not must_notice_silence:
+                    self._receive(sock, response, left_s)
+                elif not self._try_receive(sock, response, left_s):
+                    self._watching.note_silence()
             self._is_in_step = False
             if data := response.take():
                 self._heard_at = time.monotonic()
@@ -279,6 +354,45 @@ class Watch:
             self._break(error)
         self._is_in_step = True
 
+    def _failover_in_s(self) -> float:
+        """Return the time until ``_fail_over`` has something to do."""
+        if self._standby is not None:
+            return 0.0 if self._standby.is_done else CHECK_S
+        return self._watching.standby_due_in_s(self._reader, time.monotonic() - self._heard_at, self._clock())
+
+    def _fail_over(self) -> None:
+        """Open a standby, or settle the one that is done."""
+        standby = self._standby
+        if standby is not None and not standby.is_done:
+            return
+        self._is_in_step = False
+        if standby is None:
+            with self._lock:
+                connect = self._watching.standby(self._clock())
+            self._standby = _Standby(
+                connect, self._tls, self._permits(connect.node), self._watching.watches_of_client()
+            )
+        else:
+            self._settle(standby)
+        self._is_in_step = True
+
+    def _settle(self, standby: _Standby) -> None:
+        with self._lock:
+            has_moved = self._watching.settle_standby(standby.node, standby.reply, self._clock())
+        if has_moved:
+            self._drop_stream()
+            self._sock = standby.sock
+            self._begin_reading(standby.response)
+        else:
+            standby.close()
+        self._standby = None
+
+    def _drop_standby(self) -> None:
+        if self._standby is not None:
+            self._standby.close()
+            self._standby = None
+            self._watching.drop_standby(self._clock())
+
     def _must_notice_silence(self) -> bool:
         """Whether a heartbeat would become overdue before the connection or the watch is given up."""
         watching = self._watching
@@ -286,13 +400,15 @@ class Watch:
             return False
         return self._heard_at + watching.late_s < self._ends_at
 
-    def _receive_or_note_silence(self, sock: socket.socket, response: StreamedReply) -> None:
+    def _try_receive(self, sock: socket.socket, response: StreamedReply, left_s: Callable[[], float]) -> bool:
+        """Like ``_receive``, but return False if nothing arrives in time."""
         try:
-            self._receive(sock, response, self._late_left_s)
+            self._receive(sock, response, left_s)
         except _NOTHING_RECEIVED as error:
             raise_if_interruption(error)
             self._is_in_step = True
-            self._watching.note_silence()
+            return False
+        return True
 
     def _receive(self, sock: socket.socket, response: StreamedReply, left_s: Callable[[], float]) -> None:
         self._wait_for_bytes(sock, left_s())
@@ -303,7 +419,7 @@ class Watch:
 
     def _late_left_s(self) -> float:
         """It is 0 once the heartbeat is overdue, so that even the shortest read notices that."""
-        return max(self._heard_at + self._watching.late_s - time.monotonic(), 0.0)
+        return _left_s(self._heard_at + self._watching.late_s)
 
     def _silence_left_s(self) -> float:
         return self._within(self._heard_at + self._watching.silence_s - time.monotonic())
@@ -320,8 +436,10 @@ class Watch:
             wait_readable([sock.fileno()], timeout_s)
 
     def _keep(self, received: list[tuple[str, WatchEvent | None]]) -> None:
+        events = [(token, event) for token, event in received if event is not None]
+        if events or not self._reader.is_leaderless:
+            self._drop_standby()
         if received:
-            events = [(token, event) for token, event in received if event is not None]
             self._batch = _Batch(iter(events), received[-1][0])
             if not self._token and received[0][1] is None:
                 self._token = received[0][0]
@@ -337,6 +455,10 @@ class Watch:
             self._watching.broke(reason, self._clock(), is_refused=is_refused(error))
 
     def _drop(self) -> None:
+        self._drop_standby()
+        self._drop_stream()
+
+    def _drop_stream(self) -> None:
         response, self._response = self._response, None
         sock, self._sock = self._sock, None
         for each in (response, sock):

@@ -12,7 +12,7 @@ import re
 from base64 import b64decode
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode, urlsplit
 
@@ -20,7 +20,7 @@ import msgspec
 
 from dkv.client.kernel.nodes import EXCLUSION_S, Nodes, parse_address
 from dkv.client.kernel.probes import Probes
-from dkv.client.kernel.refusals import NO_REPLY, RULES, Reaction, Rule, reach_of, rule_for
+from dkv.client.kernel.refusals import NO_REPLY, RULES, Reach, Reaction, Rule, reach_of, rule_for
 from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.strangers import Survey
 from dkv.client.requests import arguments
@@ -28,8 +28,19 @@ from dkv.client.requests.advice import in_python
 from dkv.client.requests.calls import Kind, NewCredentials
 from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.client.requests.steps import Failed, Failure, Raise, Wait
-from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unauthorized, Unreachable, WrongCluster
+from dkv.client.watches import failover
+from dkv.errors import (
+    BadArgument,
+    ClusterReplaced,
+    DkvError,
+    InternalError,
+    Unauthorized,
+    Unreachable,
+    UpgradePending,
+    WrongCluster,
+)
 from dkv.protocol import cluster_header
+from dkv.protocol.watch_streams import HEARTBEAT_HEADER, LEADERLESS_PING, MORE_HEADER, PING, PING_HEADER
 
 if TYPE_CHECKING:
     import random
@@ -88,6 +99,7 @@ class WatchEvent:
     - ``val``: the value that was set, else None.
     - ``revision``: the key's new revision, or that of its removal.
     - ``token``: a watch that begins with it resumes after this event.
+    - ``more``: the next event belongs to the same batch or transaction. Nodes before 0.17 never set it.
     """
 
     kind: str
@@ -95,6 +107,7 @@ class WatchEvent:
     val: str | bytes | None
     revision: int
     token: str
+    more: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +126,7 @@ class _Body(msgspec.Struct):
     revision: int
     val: str | None = None
     encoding: str = ""
+    more: bool = False
 
 
 class _End(msgspec.Struct):
@@ -128,11 +142,15 @@ class BrokenStream(Exception):
 
 
 class StreamReader:
-    """Parses a stream of server-sent events into tokens and changes. ``end`` is the reason why the stream ended."""
+    """Parses a stream of server-sent events into tokens and changes.
+
+    ``end`` is the reason why the stream ended, and ``is_leaderless`` what the last ping said.
+    """
 
     def __init__(self) -> None:
         self._rest = b""
         self.end = "it ended the stream"
+        self.is_leaderless = False
 
     def feed(self, data: bytes) -> list[tuple[str, WatchEvent | None]]:
         """Add received bytes, and return each completed event with its token. Raises ``BrokenStream``.
@@ -147,6 +165,9 @@ class StreamReader:
     def _read(self, block: bytes) -> tuple[str, WatchEvent | None] | None:
         if usual := _USUAL_EVENT.fullmatch(block):  # A reader that catches up spends most of its time here.
             return _parse_event(usual[1], usual[2])
+        if block in (PING, LEADERLESS_PING):
+            self.is_leaderless = block == LEADERLESS_PING
+            return None
         fields: dict[bytes, bytes] = {}
         for line in block.split(b"\n"):
             name, _, value = line.partition(b":")
@@ -156,6 +177,33 @@ class StreamReader:
         with suppress(ValueError):  # The reason is only for messages, so ignore a malformed one.
             self.end = msgspec.json.decode(fields.get(b"data", b""), type=_End).error.rstrip(".")
         return None
+
+
+class BatchReader(StreamReader):
+    """Returns only whole batches, so that a watch never resumes inside one.
+
+    The batches of one ``feed`` are joined: only the last event lacks ``more``. So a reader that does some work after
+    each batch does it less often when it falls behind.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._unfinished: list[WatchEvent] = []
+
+    def feed(self, data: bytes) -> list[tuple[str, WatchEvent | None]]:
+        events: list[WatchEvent] = []
+        end_token = ""
+        for token, event in super().feed(data):
+            if event is not None:
+                self._unfinished.append(event)
+                if not event.more:
+                    events += self._unfinished
+                    self._unfinished = []
+            if not self._unfinished:
+                end_token = token
+        joined = [event if event.more else replace(event, more=True) for event in events[:-1]] + events[-1:]
+        received: list[tuple[str, WatchEvent | None]] = [(event.token, event) for event in joined]
+        return [*received, (end_token, None)] if end_token else []
 
 
 def _parse_event(id: bytes, data: bytes | None) -> tuple[str, WatchEvent | None] | None:
@@ -169,7 +217,7 @@ def _parse_event(id: bytes, data: bytes | None) -> tuple[str, WatchEvent | None]
         val = b64decode(body.val, validate=True) if body.encoding and body.val is not None else body.val
     except ValueError as error:
         raise BrokenStream(f"a malformed event ({error})") from error
-    return token, WatchEvent(body.kind, body.key, val, body.revision, token)
+    return token, WatchEvent(body.kind, body.key, val, body.revision, token, body.more)
 
 
 class ClustersSeen:
@@ -208,7 +256,8 @@ class Watching:
     """The state machine of one watch.
 
     The caller takes the step that ``next_step`` returns, and reports the outcome of a connection with ``opened``,
-    ``refused`` or ``broke``.
+    ``refused`` or ``broke``. While a stream is open, it opens a standby (``failover``) when ``standby_due_in_s`` says
+    so, and ends that with ``settle_standby`` or ``drop_standby``.
     """
 
     def __init__(
@@ -225,8 +274,13 @@ class Watching:
         key: str | None = None,
         probes: Probes | None = None,
         new_credentials: NewCredentials | None = None,
+        whole_batches: bool = False,
     ) -> None:
-        """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request."""
+        """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request.
+
+        With ``whole_batches``, the watch uses a ``BatchReader``, and only nodes that mark the end of a batch.
+        """
+        self._whole_batches = whole_batches
         self._headers = headers or {}
         self._sent_headers: Mapping[str, str] = {}
         self._new_credentials = new_credentials
@@ -247,12 +301,16 @@ class Watching:
         self._opened_before = nodes.watches_opened
         self._was_excluded = False
         nodes.watches.add(self)
+        self._wants_pings = len(nodes.watches) <= failover.PINGED_WATCHES_MAX
+        self._failover = failover.Failover(nodes, rng)
         self._sent_to: str | None = None
         self._opened_at: float | None = None
         self._hops = self._pauses = 0
         self._must_wait = False
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
+        self._outdated: DkvError | None = None
+        """The error of a node that was too old for this watch. It says more than that of another, which is down."""
         self._cluster = ""
         self._clusters_seen = ClustersSeen()
         self._survey: Survey | None = nodes.survey()
@@ -304,7 +362,7 @@ class Watching:
         if strangers := self._clusters_seen.strangers(self._nodes.known, now):
             return Raise(_replaced(strangers[0]))
         if self._error is not None and now >= self._deadline:
-            return Raise(self._error)
+            return Raise(self._outdated or self._error)
         if self._must_wait:
             self._must_wait = False
             pause_s = max(self._retry.pause_s(self._pauses, self._rng), self._retry_after_s)
@@ -317,13 +375,77 @@ class Watching:
         self._asked_at = now
         self._opened_before = self._nodes.watches_opened
         self._was_excluded = self._nodes.is_excluded(node, now, kind=Kind.WATCH)
+        left_s = max(self._deadline - now, LEAST_S)
+        connect = self._connect(node, min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S))
+        self._sent_headers = connect.headers
+        return connect
+
+    def _connect(self, node: str, timeout_s: float) -> Connect:
         asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
-        left_s = max(self._deadline - now, LEAST_S)
-        timeout_s = min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S)
         headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers, **self._nodes.cluster_header()}
-        self._sent_headers = headers
+        if self._wants_pings:
+            headers[PING_HEADER] = "1"
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
+
+    def new_reader(self) -> StreamReader:
+        return BatchReader() if self._whole_batches else StreamReader()
+
+    def standby_due_in_s(self, reader: StreamReader, quiet_s: float, now: float) -> float:
+        """Return the time until a standby is due, if the stream stays quiet. Without a token, it would miss changes."""
+        if not self.token:
+            return math.inf
+        return self._failover.due_in_s(quiet_s, now, is_leaderless=reader.is_leaderless)
+
+    def standby(self, now: float) -> Connect:
+        """Return the request of a standby. It is obsolete as soon as the first stream delivers another event."""
+        return self._connect(*self._failover.choose(now))
+
+    def settle_standby(self, node: str, reply: Reply | None, now: float) -> bool:
+        """Record the head of a standby's reply, or that none came. Returns whether the standby replaces the stream.
+
+        No refusal is final here. The first stream may recover, and if it breaks, ``refused`` gets the same answer.
+        """
+        if reply is None or not self._can_move_to(reply):
+            self._avoid(node, now)
+            self._failover.failed(now)
+            return False
+        self._avoid(self._asked, now)
+        self.hung_up(now)
+        self._asked = node
+        self.opened(now, reply.headers)
+        return True
+
+    def drop_standby(self, now: float) -> None:
+        """Record that the first stream has recovered or advanced before the standby was settled."""
+        self._failover.end_round(now)
+
+    def _can_move_to(self, reply: Reply) -> bool:
+        if not is_stream(reply) or self.is_too_old(reply):
+            return False
+        try:
+            self._nodes.bind_cluster(reply.headers)
+        except WrongCluster:
+            return False
+        return True
+
+    def _avoid(self, node: str, now: float) -> None:
+        """Keep the client's watches away from ``node`` for a moment, and none of its other calls."""
+        self._nodes.exclude(node, now, EXCLUSION_S, Reach.KIND, kind=Kind.WATCH)
+
+    def is_too_old(self, reply: Reply) -> bool:
+        """Whether this stream does not mark the ends of batches, although the watch needs them."""
+        return self._whole_batches and reply.headers.get(MORE_HEADER.lower()) != "1"
+
+    def found_too_old(self, now: float) -> None:
+        """Record that the client has dropped a stream that ``is_too_old``."""
+        self._outdated = UpgradePending(
+            f"{self._asked} does not mark the end of a batch, so a mirror could show half of one, and no other node "
+            "has served it. Upgrade the nodes to 0.17 or later, or use a watch."
+        )
+        self._avoid(self._asked, now)
+        self._fail(self._outdated, now)
+        self._must_wait = True
 
     def unserved(self) -> DkvError:
         """Return the error of a watch whose own timeout was over before a node accepted it."""
@@ -357,15 +479,20 @@ class Watching:
         self._survey = None
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
-        heartbeat_s = _heartbeat_s(headers.get("x-dkv-heartbeat", ""))
+        heartbeat_s = _interval_s(headers, HEARTBEAT_HEADER)
+        self._failover.follow(self._asked, _interval_s(headers, PING_HEADER), now)
         self.silence_s = min(HEARTBEATS_MISSED * heartbeat_s, SILENCE_S)
         self.late_s = HEARTBEATS_LATE * heartbeat_s
         self.end_silence()
         self._nodes.answered(self._asked, at_leader=False, kind=Kind.WATCH)
         self._nodes.watches_opened += 1
-        self._error = None
+        self._error = self._outdated = None
         self._opened_at = now
         self._hops = 0
+
+    def closed(self) -> None:
+        """Record that the watch has ended, so that it no longer counts among those of its client."""
+        self._nodes.watches.discard(self)
 
     def hung_up(self, now: float) -> None:
         """Record that the client has dropped the stream by itself, so that no node is at fault."""
@@ -459,8 +586,9 @@ def _replaced(node: str) -> ClusterReplaced:
     return error
 
 
-def _heartbeat_s(header: str) -> float:
-    """Return the interval in a node's ``X-DKV-Heartbeat`` header, or infinity if it has announced none."""
+def _interval_s(headers: Mapping[str, str], name: str) -> float:
+    """Return the interval that a node announces in the header ``name``, or infinity if it has announced none."""
+    header = headers.get(name.lower(), "")
     with suppress(ValueError):
         if float(header) > 0:
             return float(header)
