@@ -7,6 +7,7 @@ Each group keeps its newest changes in a *history* (``dkv.kv.history``). Each ev
 - ``history_search`` asks other nodes if this node's history does not go back far enough.
 - ``mirrors`` copies the histories of other groups to this node, and ``merge`` reads all of them as one stream.
 - ``watchers`` writes the changes to the connections, and ``contact`` detects that the node is cut off.
+- ``chunk_cache`` lets watchers that resume from the same token share the encoding of their events.
 - ``pings`` schedules the frequent signs of life that the Python clients ask for.
 
 The client's side is ``dkv.client.watches``. The *home* group is group 1, of which every node has a replica. A

@@ -22,6 +22,7 @@ from typing import Final, Protocol
 
 from dkv.errors import DkvError
 from dkv.kv.history import CHANGES_MAX
+from dkv.watch.chunk_cache import CACHED_CHANGES_MIN, Chunk, ChunkCache
 from dkv.watch.merge import Merge, Offsets, PlacedChange
 
 SLICE_WRITES = 32
@@ -33,7 +34,13 @@ CHANGES_PER_WRITE: Final = 8
 """Encoding this many changes takes as long as one socket write, and counts as one against ``SLICE_WRITES``."""
 
 CHUNK_CHANGES = 64
-"""The maximum number of changes in one socket write. ``Wording`` also limits their size in bytes."""
+CHUNK_GROWTH_MAX: Final = 4
+"""One socket write has up to ``CHUNK_CHANGES`` changes. That doubles after each full write, up to ``CHUNK_GROWTH_MAX``
+times as many, which take one slice. ``Wording`` also limits their size in bytes.
+"""
+
+CACHE_BEATS: Final = 100
+"""How often the cache of chunks is emptied. Watchers that resume together arrive within seconds."""
 
 BEAT_S: Final = 0.1
 HEARTBEAT_S = 3.0
@@ -111,9 +118,24 @@ class Cohort:
     All changes up to ``place`` were sent. ``chunk`` and ``shared`` are the data being sent, ``left`` are the watchers
     that have not got them yet, and ``until`` is the place after them. ``ends`` says that the chunk is the last event of
     these watches. If ``is_exact``, they watch only the key that equals ``prefix``.
+
+    ``count_max`` limits the changes of the next chunk. A cohort ``is_catching_up`` until it is first idle.
     """
 
-    __slots__ = ("chunk", "ends", "is_exact", "is_idle", "left", "place", "prefix", "shared", "until", "watchers")
+    __slots__ = (
+        "chunk",
+        "count_max",
+        "ends",
+        "is_catching_up",
+        "is_exact",
+        "is_idle",
+        "left",
+        "place",
+        "prefix",
+        "shared",
+        "until",
+        "watchers",
+    )
 
     def __init__(self, prefix: str, is_exact: bool, place: Offsets, watcher: Watcher) -> None:
         self.prefix = prefix
@@ -123,6 +145,8 @@ class Cohort:
         self.left: list[Watcher] = []
         self.chunk = self.shared = b""
         self.until = place
+        self.count_max = CHUNK_CHANGES
+        self.is_catching_up = True
         self.ends = self.is_idle = False
         watcher.cohort = self
 
@@ -167,6 +191,7 @@ class Watchers:
         self._owed = 0.0
         """The number of heartbeats still to be scheduled. Its fraction carries over to the next beat."""
         self._leaving: list[tuple[Watcher, DkvError]] = []
+        self._cache = ChunkCache()
         self._last_published = source.published
         self._progress: tuple[Offsets, bytes] = ((), b"")
         self._beats = self._budget = 0
@@ -189,6 +214,8 @@ class Watchers:
         self._all.discard(watcher)
         self._halted.pop(watcher, None)
         self._leave_cohort(watcher)
+        if not self._all:  # The beats stop, and the source may begin anew.
+            self._cache.clear()
 
     def resume(self, watcher: Watcher) -> None:
         """Go on writing to a watcher that reads again."""
@@ -279,6 +306,7 @@ class Watchers:
             self._lengths[length] = self._lengths.get(length, 0) + 1
         idle[cohort.prefix] = cohort
         cohort.is_idle = True
+        cohort.is_catching_up = False
 
     # ---- writing
 
@@ -311,13 +339,8 @@ class Watchers:
             cohort.ends = True
             cohort.left = list(cohort.watchers)
             return True
-        changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES, is_exact=cohort.is_exact)
-        if changes:
-            cohort.chunk, cohort.shared, count = self._wording.changes(changes)
-            if count < len(changes):
-                cohort.until = changes[count - 1].cursor
+        if self._take_cached(cohort) or self._encode(cohort):
             cohort.left = list(cohort.watchers)
-            self._budget -= count // CHANGES_PER_WRITE
             return True
         has_moved = cohort.place != cohort.until
         cohort.place = cohort.until
@@ -331,6 +354,32 @@ class Watchers:
         else:
             self._ready.append(cohort)
         return False
+
+    def _take_cached(self, cohort: Cohort) -> bool:
+        """Give the cohort the chunk that another has got at its place. Returns False if there is none."""
+        if not cohort.is_catching_up:
+            return False
+        cached = self._cache.get((cohort.prefix, cohort.is_exact, cohort.place))
+        if cached is None:
+            return False
+        cohort.chunk = cached.data
+        cohort.until = cached.until
+        return True
+
+    def _encode(self, cohort: Cohort) -> bool:
+        """Read and encode the cohort's next chunk, and set ``until``. Returns False if the read found no change."""
+        count_max = cohort.count_max
+        changes, cohort.until = self._source.read(cohort.place, cohort.prefix, count_max, is_exact=cohort.is_exact)
+        if not changes:
+            return False
+        cohort.chunk, cohort.shared, count = self._wording.changes(changes)
+        if count < len(changes):
+            cohort.until = changes[count - 1].cursor
+        cohort.count_max = min(2 * count, CHUNK_GROWTH_MAX * CHUNK_CHANGES) if count == count_max else CHUNK_CHANGES
+        self._budget -= count // CHANGES_PER_WRITE
+        if cohort.is_catching_up and count >= CACHED_CHANGES_MIN and not cohort.shared:
+            self._cache.put((cohort.prefix, cohort.is_exact, cohort.place), Chunk(cohort.chunk, cohort.until))
+        return True
 
     def _write_chunk(self, cohort: Cohort) -> None:
         """Write the cohort's chunk to as many of its remaining watchers as this slice allows."""
@@ -384,6 +433,8 @@ class Watchers:
         self._beats += 1
         if self._beats % HALTED_CHECK_BEATS == 0:
             self._check_halted()
+        if self._beats % CACHE_BEATS == 0:
+            self._cache.clear()
         if self._due:  # The heartbeats of the last beat are not written yet.
             return True
         self._owed = min(self._owed + len(self._all) * self._share(), len(self._all))

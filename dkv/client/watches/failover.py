@@ -23,7 +23,7 @@ PINGS_MISSED = 3
 """A stream is suspect after this many intervals of pings without a byte."""
 
 PINGED_WATCHES_MAX = 256
-"""A client asks for pings only for this many watches, since each ping wakes a reader. They take up to 5 % of a core."""
+"""A client asks for pings only for this many watches, since each ping wakes a reader. They take about 3 % of a core."""
 
 TIMEOUT_S_MIN = 1.0
 TIMEOUT_S_MAX: Final = 4.0
