@@ -32,8 +32,19 @@ WATCHES = (
     Mutant(
         "deaf-watch",
         "A node that is cut off keeps its streams open: its watchers hear of nothing until the network heals.",
-        (put(contact, "CUT_OFF_BEATS", inf), put(sharded_feed, "CUT_OFF_BEATS", inf)),
+        (
+            put(contact, "CUT_OFF_BEATS", inf),
+            put(sharded_feed, "CUT_OFF_BEATS", inf),
+            put(Feed, "is_leaderless", False),
+        ),
         faults="isolate-follower",
+        workload="watch",
+    ),
+    Mutant(
+        "tearing-watch",
+        "Every event says that it ends its batch: a mirror shows half of a deploy.",
+        (edit(EventStream, "changes", ("_data_line(change, more))", "_data_line(change, False))")),),
+        faults=FAULTS,
         workload="watch",
     ),
 )

@@ -22,6 +22,7 @@ from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, WATCH
 from dkv_harness.history.records import Check, FaultRecord, Phase
 from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.late_grants import LateGrants
+from dkv_harness.workloads.mirrors import Mirrors
 from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.side_client import SideClient
@@ -57,6 +58,8 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
     if plan.has(WATCH):
         assert target.watch is not None, "the watch workload was planned for a system without watches"
         clients.append(Watchers(target.watch, target.system, clock, is_sharded=sharded))
+    if target.shards and plan.has(WATCH):
+        clients.append(Mirrors(target.shards, plan, clock, is_sharded=sharded))
     if target.certificates:
         clients.append(Renewals(target.certificates, plan, clock))
     if target.backups and backups:

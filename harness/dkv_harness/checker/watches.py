@@ -27,8 +27,8 @@ BEHIND_S = 15
 """How long a watcher may go without receiving an acknowledged change. Only seconds in which the cluster made progress
 count.
 
-dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. The client may then spend 5 s
-on another node that is no better.
+Without pings, dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. The client may
+then spend 5 s on another node that is no better.
 """
 
 

@@ -1,0 +1,76 @@
+"""Checks that a mirror (``client.mirror``) shows only whole batches. No I/O.
+
+The keys lie in a few *folders*, each with a hash tag of its own. A batch has a number, which determines the whole
+content of each folder that it writes. So any key of a snapshot tells what all the others must be.
+
+With one Raft group, each batch writes all folders, and a snapshot must show the same batch in all. With several groups,
+dkv promises that only within one tag, so each folder is judged alone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from dkv.notation import counted
+from dkv_harness.history.records import Check, Validity
+
+NAME = "mirrors"
+PREFIX = "mirror/"
+FOLDERS = (f"{PREFIX}{{a}}/", f"{PREFIX}{{b}}/")
+FOLDER_KEYS = 100
+"""More than a node writes to a watcher at once, so that a batch arrives in parts."""
+DELETED_EVERY = 10
+
+Snapshot = Mapping[str, str | bytes]
+
+
+def batch_of(number: int, folders: Sequence[str]) -> dict[str, str | None]:
+    """Return what this batch writes. It deletes every tenth key, which is shown as None, and sets the others."""
+    return {
+        f"{folder}{key}": str(number) if (key + number) % DELETED_EVERY else None
+        for folder in folders
+        for key in range(FOLDER_KEYS)
+    }
+
+
+def torn(snapshot: Snapshot, folders: Sequence[str]) -> str:
+    """Describe how these folders differ from the result of one batch, or return "" if they do not."""
+    found = {key: str(value) for key, value in snapshot.items() if key.startswith(tuple(folders))}
+    numbers = Counter(found.values())
+    if len(numbers) != 1:
+        parts = [f"{counted(count, 'key')} of batch {number}" for number, count in sorted(numbers.items())]
+        return " and ".join(parts) or "no key"
+    (number,) = numbers
+    if not number.isdecimal():
+        return f"the value {number!r}, which no batch wrote"
+    expected = batch_of(int(number), folders)
+    wrong = sorted(key for key in found.keys() | expected.keys() if found.get(key) != expected.get(key))
+    if not wrong:
+        return ""
+    return f"batch {number}, but {'with' if wrong[0] in found else 'without'} {wrong[0]}"
+
+
+class Snapshots:
+    """Judges each snapshot when a mirror shows it, and keeps the first violation."""
+
+    def __init__(self, *, is_sharded: bool) -> None:
+        self._scopes: list[Sequence[str]] = [[folder] for folder in FOLDERS] if is_sharded else [FOLDERS]
+        self._judged = 0
+        self._violation: Check | None = None
+
+    def judge(self, mirror: str, snapshot: Snapshot, time_s: float) -> None:
+        self._judged += 1
+        for folders in self._scopes:
+            if found := torn(snapshot, folders):
+                self.note(f"{mirror} showed a part of a batch: under {' and '.join(folders)} it had {found}", time_s)
+
+    def note(self, sentence: str, time_s: float) -> None:
+        """Record a violation."""
+        self._violation = self._violation or Check(
+            name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=time_s
+        )
+
+    def check(self) -> Check:
+        """Return the result so far."""
+        return self._violation or Check(name=NAME, validity=Validity.VALID, detail={"snapshots": self._judged})

@@ -1,0 +1,121 @@
+"""``Mirrors`` are the clients of ``chaos --workload watch`` that write batches, and follow them with ``client.mirror``.
+
+``dkv_harness.checker.mirrors`` judges the snapshots.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
+from itertools import count
+
+from dkv.client import AsyncClient, AsyncMirror, Delete, DkvError, Set, UpgradePending
+from dkv_harness.checker.mirrors import FOLDERS, NAME, PREFIX, Snapshots, batch_of
+from dkv_harness.errors import Undecided
+from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.side_client import RunContext, SideClient
+
+MIRRORS = 3
+"""They share a client, which spreads them over the nodes."""
+TIMEOUT_S = 5.0
+PAUSE_S = 0.3
+"""The mean pause after a batch. A node's history then lasts for minutes, which the run's watchers rely on."""
+BOUND_S = 30.0
+"""The time allowed for the mirrors to catch up with a healthy cluster. One may pause for 10 s before it scans again."""
+POLL_S = 0.1
+
+
+class Mirrors(SideClient):
+    """Runs the writer and the mirrors. There is no check if the nodes' version has no mirrors."""
+
+    def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float], *, is_sharded: bool) -> None:
+        self._system = system
+        self._plan = plan
+        self._clock = clock
+        self._is_sharded = is_sharded
+        self._rng = random.Random(f"dkv-mirrors {plan.seed}")
+        self._snapshots = Snapshots(is_sharded=is_sharded)
+        self._mirrors: dict[str, AsyncMirror] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._open = AsyncExitStack()
+
+    async def prepare(self, context: RunContext) -> None:
+        """Write batch 0, and load the mirrors. Raises ``Undecided``."""
+        client = await self._open.enter_async_context(self._client())
+        try:
+            await _write(client, 0, FOLDERS)
+            for number in range(1, MIRRORS + 1):
+                self._mirrors[f"mirror {number}"] = await self._open.enter_async_context(client.mirror(PREFIX))
+        except UpgradePending:
+            self._mirrors = {}
+        except DkvError as error:
+            await self._open.aclose()
+            raise Undecided(f"the workload's mirrors could not be loaded: {error}") from error
+        self._tasks = [context.tasks.create_task(self._judge(*each)) for each in self._mirrors.items()]
+
+    async def _judge(self, name: str, mirror: AsyncMirror) -> None:
+        snapshot = mirror.snapshot()
+        with suppress(DkvError):  # The mirror has ended, which ``finish`` reports.
+            while True:
+                self._snapshots.judge(name, snapshot, self._clock())
+                snapshot = await mirror.wait(snapshot)
+
+    async def run(self, context: RunContext) -> None:
+        if not self._mirrors:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._plan.duration_s - self._clock()), self._client() as client:
+                for number in count(1):
+                    with suppress(DkvError):
+                        await _write(client, number, self._draw_folders())
+                    await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
+
+    def _draw_folders(self) -> Sequence[str]:
+        """In a sharded cluster, half of the batches stay within one tag, and the others may span groups."""
+        if self._is_sharded and self._rng.random() < 0.5:
+            return [self._rng.choice(FOLDERS)]
+        return FOLDERS
+
+    def online_checks(self) -> list[Check]:
+        return [self._snapshots.check()] if self._mirrors else []
+
+    async def finish(self, context: RunContext) -> list[Check]:
+        """Wait until each mirror equals a scan. A mirror that never changes would show whole batches too."""
+        behind = list(self._mirrors)
+        has_scanned = False
+        give_up = self._clock() + BOUND_S
+        async with self._client() as client:
+            while behind and self._clock() < give_up:
+                with suppress(DkvError):
+                    stored = {item.key: item.value async for item in client.scan(PREFIX)}
+                    has_scanned = True
+                    behind = [name for name in behind if self._is_behind(self._mirrors[name], stored)]
+                await asyncio.sleep(POLL_S)
+        if behind and not has_scanned:
+            return [Check(name=NAME, validity=Validity.UNKNOWN, sentence="the mirrors' keys could not be scanned")]
+        if behind:
+            sentence = f"{behind[0]} differed from a scan for {BOUND_S:g} s, although all nodes were healthy"
+            self._snapshots.note(sentence, self._clock())
+        return []
+
+    @staticmethod
+    def _is_behind(mirror: AsyncMirror, stored: dict[str, str | bytes]) -> bool:
+        """A mirror rightly stands still after the nodes were rolled back to a version without mirrors."""
+        return mirror.snapshot() != stored and not isinstance(mirror.trouble, UpgradePending)
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await self._open.aclose()
+
+    def _client(self) -> AsyncClient:
+        return self._system.session(self._system.nodes, TIMEOUT_S)
+
+
+async def _write(client: AsyncClient, number: int, folders: Sequence[str]) -> None:
+    writes = batch_of(number, folders)
+    await client.batch([Delete(key) if value is None else Set(key, value) for key, value in writes.items()])
