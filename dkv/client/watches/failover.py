@@ -26,7 +26,7 @@ PINGED_WATCHES_MAX = 256
 """A client asks for pings only for this many watches, since each ping wakes a reader. They take about 3 % of a core."""
 
 TIMEOUT_S_MIN = 1.0
-TIMEOUT_S_MAX: Final = 4.0
+TIMEOUT_S_MAX = 4.0
 """A standby's timeout. It is short at first, as the second node may be dead too, and then doubles for slow links."""
 
 PAUSE_S_MIN = 0.5

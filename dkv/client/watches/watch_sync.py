@@ -77,39 +77,49 @@ class _Standby:
     def __init__(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits, watches: int) -> None:
         """``watches`` is the number of the client's watches."""
         self._watches = watches
+        self._tls = tls
         self.node = connect.node
         self.sock: socket.socket | None = None
         self.response = StreamedReply()
         self.reply: Reply | None = None
         self.is_done = False
+        self._pid = os.getpid()
         self._is_closed = False
-        thread = threading.Thread(target=self._open, args=(connect, tls, permits), name="dkv-standby", daemon=True)
+        thread = threading.Thread(target=self._open, args=(connect, permits), name="dkv-standby", daemon=True)
         try:
             start_thread(thread)
         except RuntimeError:  # The interpreter is ending, or the system has no thread left.
             self.is_done = True
 
-    def _open(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits) -> None:
+    def _open(self, connect: Connect, permits: Permits) -> None:
         try:
             with suppress(OSError, ValueError):
                 with permits.taken(connect.timeout_s):
                     if self._is_closed:
                         return
                     check_spare_files(self._watches)
-                    self.sock = dial(connect.node, connect.timeout_s, tls, connect.timeout_s)
-                self.reply = _request(self.sock, connect, self.response, is_tls=tls is not None)
+                    self.sock = dial(connect.node, connect.timeout_s, self._tls, connect.timeout_s)
+                if not self._is_closed:
+                    self.reply = _request(self.sock, connect, self.response, is_tls=self._tls is not None)
         finally:
             self.is_done = True
             if self._is_closed:
                 self.close()
 
     def close(self) -> None:
-        """Close the connection now, or else when the thread is done with it."""
+        """Close the connection. While the thread uses it, at most wake the thread, which then calls this again.
+
+        A TLS socket is left to its timeout, because ``shutdown`` turns its encryption off under the thread.
+        """
         self._is_closed = True
+        sock = self.sock
         if self.is_done:
             self.response.close()
-            if self.sock is not None:
-                self.sock.close()
+            if sock is not None:
+                sock.close()
+        elif sock is not None and self._tls is None and self._pid == os.getpid():  # Not the parent's, after a fork.
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 class Watch:

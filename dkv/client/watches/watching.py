@@ -99,7 +99,7 @@ class WatchEvent:
     - ``val``: the value that was set, else None.
     - ``revision``: the key's new revision, or that of its removal.
     - ``token``: a watch that begins with it resumes after this event.
-    - ``more``: the next event belongs to the same batch or transaction. Nodes before 0.17 never set it.
+    - ``more``: the next event has the same revision, as in a batch or transaction. Nodes before 0.17 never set it.
     """
 
     kind: str

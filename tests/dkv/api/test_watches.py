@@ -17,11 +17,13 @@ from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
 from dkv.api.response import EVENTS
 from dkv.api.routes import watches as watches_module
+from dkv.api.unsent import LARGE_BYTES
 from dkv.client.watches.watching import StreamReader
 from dkv.errors import LeaderHint
 from dkv.kv import history as history_module
 from dkv.kv.history import Place
 from dkv.watch import contact as contact_module
+from dkv.watch import pings as pings_module
 from dkv.watch import watchers as watchers_module
 from dkv.watch.feed import Feed
 from tests.dkv.api.conftest import StartEdge
@@ -324,3 +326,45 @@ async def test_ordinary_libraries_get_each_event_at_once_and_whole(start_edge, w
                 await watched.set("k", value=text)
                 events = (line[5:] for line in reply.iter_lines(decode_unicode=True) if line.startswith("data:"))
                 assert json.loads(await asyncio.to_thread(next, events))["val"] == text
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("before", ["", "/livez"], ids=["lane", "aiohttp"])
+async def test_only_watchers_that_ask_get_pings_up_to_the_limit(
+    start_edge: StartEdge, watched: Watched, before: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pings_module, "PINGED_MAX", 1)
+    async with start_edge(watched, watched.operations) as edge, listening(edge, "", before) as plain:
+        async with listening(edge, "", before, X_DKV_Ping="1") as pinged, listening(edge, X_DKV_Ping="1") as surplus:
+            assert [b"X-DKV-Ping: 0.5\r\n" in each.head for each in (plain, pinged, surplus)] == [False, True, False]
+            await pinged.hear_block(b":")
+            await watched.set("a")
+            for each in (plain, surplus):
+                await each.hear(1)
+                assert b":" not in each.all.split(b"\n\n")
+        await eventually(lambda: edge.server._watches.streams.pings.has_room)
+
+
+@pytest.mark.asyncio
+async def test_pings_say_that_the_leader_is_lost_until_it_is_back(
+    start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(contact_module, "PROBE_BEATS", 3)
+    monkeypatch.setattr(contact_module, "CUT_OFF_BEATS", 1000)
+    async with start_edge(watched, watched.operations) as edge, listening(edge, X_DKV_Ping="1") as listener:
+        watched.inside.replica.hold = True
+        await listener.hear_block(b": no leader")
+        watched.inside.replica.hold = False
+        await watched.set("a")
+        await listener.hear_block(b":")
+
+
+@pytest.mark.asyncio
+async def test_all_events_of_a_batch_but_the_last_have_more(start_edge: StartEdge, watched: Watched) -> None:
+    async with start_edge(watched, watched.operations) as edge, listening(edge, "?prefix=a") as listener:
+        assert b"X-DKV-More: 1\r\n" in listener.head
+        await watched.set("a1", "a2", "b")
+        await watched.set("a3", "a4", value="v" * LARGE_BYTES)
+        await listener.hear(4)
+        assert [event.more for event in listener.events] == [True, False, True, False]
+        assert listener.all.count(b'"more"') == 2

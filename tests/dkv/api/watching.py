@@ -48,6 +48,12 @@ class Listener:
                     self.events += [] if event is None else [event]
         return [event.key for event in self.events]
 
+    async def hear_block(self, block: bytes) -> None:
+        """Skip the stream up to the next write that is just this block."""
+        async with asyncio.timeout(20):
+            while (data := await self._chunk()) != block + b"\n\n":
+                assert data, "the stream has ended"
+
     async def _chunk(self) -> bytes:
         if not (size := await self._reader.readline()):
             return b""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from itertools import product
+from itertools import groupby, pairwise, product
 from typing import Any
 
 import pytest
@@ -12,7 +12,7 @@ import pytest
 from dkv.api.events import EventStream
 from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Code, Command, Op, encode_batch
-from dkv.kv.history import History, Place
+from dkv.kv.history import Change, History, Place
 from dkv.kv.sharded import entries, votes
 from dkv.kv.state_machine import KeyValue
 from dkv.slots import SLOTS, slot_of
@@ -278,6 +278,34 @@ def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.Monk
     world.run()
     world.check(KEYS)
     assert all(client.connection.cohort.is_idle for client in world.clients)
+
+
+@pytest.mark.parametrize("seed", range(scaled(5)))
+@pytest.mark.parametrize("count_max", [1, 2, 5])
+def test_the_changes_of_one_entry_are_read_together_and_all_but_the_last_have_more(seed: int, count_max: int) -> None:
+    world = World(seed)
+    world.run()
+    merge = world.nodes[0].merge
+    for prefix in PREFIXES:
+        entries_read: list[tuple[int, int] | None] = []
+        mores: list[bool] = []
+        cursor = merge.padded((START,))
+        while cursor != merge.published:
+            changes, cursor = merge.read(cursor, prefix, count_max)
+            entries_read += [entry_of(merge, each.change) for each in changes]
+            mores += [each.more for each in changes]
+        assert mores == [entry is not None and entry == after for entry, after in pairwise([*entries_read, None])]
+        runs = [entry for entry, _ in groupby(entries_read) if entry is not None]
+        assert len(runs) == len(set(runs))
+
+
+def entry_of(merge: Merge, change: Change) -> tuple[int, int] | None:
+    """The track and the index of a change's entry. None for the deletion of a prefix, which stands alone."""
+    index = change.place.index
+    for at, track in enumerate(merge.tracks):
+        if change in track.history.read(Place(index - 1), "", index, 100)[0]:
+            return at, index
+    return None
 
 
 @pytest.mark.plain

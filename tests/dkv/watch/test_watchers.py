@@ -15,6 +15,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, History, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.store.cursors import decode_cursor
+from dkv.watch import chunk_cache
 from dkv.watch import watchers as watchers_module
 from dkv.watch.merge import Merge
 from dkv.watch.watchers import Watchers
@@ -142,6 +143,8 @@ class World:
             if concerns(change, connection.prefix)
         ]
         assert [(event.kind, event.key, event.token) for event in connection.events] == expected
+        last_of_entry = {each.place.index: token(each.place) for each in self.all if concerns(each, connection.prefix)}
+        assert all(event.more == (event.token != last_of_entry[event.revision]) for event in connection.events)
 
 
 def _behind(order: list[Place], place: Place) -> int:
@@ -241,3 +244,43 @@ def test_all_are_sent_away_with_their_place_when_the_node_stops() -> None:
     world.watchers.send_away(ShuttingDown("This node stops."))
     world.settle()
     assert all(each.has_ended and place_of(each.last) == Place(world.index) for each in connections)
+
+
+def set_keys(world: World, *keys: str) -> None:
+    world.index += 1
+    world.node.machine.apply(world.index, encode_batch(Batch(1, [Command(Op.SET, key, "v") for key in keys])))
+    world.publish()
+
+
+def resume(world: World, prefix: str, *, is_exact: bool = False) -> Connection:
+    connection = Connection(prefix, Place(1))
+    world.watchers.add(connection, prefix, (Place(1),), is_exact=is_exact)
+    world.settle()
+    return connection
+
+
+@pytest.mark.parametrize("chunk_changes", [1, 2, 64])
+def test_more_counts_only_the_changes_that_a_watch_gets(chunk_changes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watchers_module, "CHUNK_CHANGES", chunk_changes)
+    world = World(1)
+    set_keys(world, "a", "ab", "ab", "ab", "a", "ab", "b")
+    set_keys(world, "a")
+    assert [event.more for event in resume(world, "a").events] == [True] * 5 + [False, False]
+    assert [event.more for event in resume(world, "a", is_exact=True).events] == [True, False, False]
+
+
+@pytest.mark.parametrize(("cache_bytes", "encoded"), [(10**6, 1000), (1000, 3000)])
+def test_watchers_that_resume_from_one_token_share_what_fits_the_cache(
+    cache_bytes: int, encoded: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunk_cache, "CACHE_BYTES_MAX", cache_bytes)
+    world = World(1)
+    cursors: list[object] = []
+    world.watchers = Watchers(world.merge, EventStream(lambda cursor: cursors.append(cursor) or token(*cursor)))
+    keys = [f"a{number}" for number in range(1000)]
+    set_keys(world, *keys)
+    for _ in range(3):
+        assert [event.key for event in resume(world, "a").events] == keys
+    assert len(cursors) == encoded
+    assert [event.key for event in resume(world, "a99").events] == [key for key in keys if key.startswith("a99")]
+    assert not resume(world, "a", is_exact=True).events

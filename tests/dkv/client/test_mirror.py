@@ -1,0 +1,186 @@
+"""A mirror of either client shows whole batches only, and outlasts the loss of its watch."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from dkv.client import AsyncClient, Client, ClientClosed, ClusterReplaced, Retry, UpgradePending, WaitTimeout
+from dkv.client.watches.watching import BatchReader
+from tests.dkv.client.streaming import PATIENCE_S, Asked, Driver, ManualNodes, driver, event
+
+MORE = "X-DKV-More: 1"
+BRIEF_S = 0.05
+
+
+class Scene:
+    def __init__(self, nodes: ManualNodes, driver: Driver) -> None:
+        self.nodes = nodes
+        self.driver = driver
+        self.mirror: Any = None
+
+    def answer_scan(self, token: str, **values: str) -> None:
+        scan = self.nodes.next()
+        assert "snapshot=1" in scan.path
+        items = [{"key": key, "val": val, "revision": 1} for key, val in values.items()]
+        scan.answer(200, {"items": items, "next": None, "token": token})
+
+    def next_watch(self, token: str) -> Asked:
+        watch = self.nodes.next()
+        assert watch.path == f"/v1/watch?from={token}"
+        return watch
+
+    def open(self, **values: str) -> Asked:
+        entering = self.driver.mirror("")
+        self.answer_scan("t0", **values)
+        stream = self.next_watch("t0").stream(MORE, "X-DKV-Cluster: c1")
+        self.mirror = entering.result(PATIENCE_S)
+        return stream
+
+    def wait(self, seen: Any, timeout_s: float = PATIENCE_S) -> Any:
+        return self.driver.start(lambda: self.mirror.wait(seen, timeout=timeout_s)).result(2 * PATIENCE_S)
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr("dkv.client.watches.mirror.RESCAN", Retry(base_s=0.01, max_s=0.01))
+    return request.param
+
+
+@pytest.fixture
+def scene(kind: Any) -> Iterator[Scene]:
+    with closing(ManualNodes(1)) as nodes, driver(kind, nodes.addresses) as made:
+        yield Scene(nodes, made)
+
+
+@pytest.mark.parametrize("size", [1, 50, 1000])
+def test_a_batch_reader_returns_whole_batches_and_no_token_inside_one(size: int) -> None:
+    whole = event("t1", "a", more=True) + event("t2", "b") + event("t3", "c") + b"id: t4\n\n"
+    stream = whole + event("t5", "d", more=True) + b"id: t5\n\n"
+    reader = BatchReader()
+    reads = [reader.feed(stream[start : start + size]) for start in range(0, len(stream), size)]
+    batches = [[each for _, each in read if each is not None] for read in reads]
+    assert [each.key for batch in batches for each in batch] == ["a", "b", "c"]
+    assert all(each.more == (each is not batch[-1]) for batch in batches for each in batch)
+    assert [read[-1][0] for read in reads if read][-1] == "t4"
+
+
+def test_a_mirror_is_a_read_only_mapping_once_it_is_entered(scene: Scene) -> None:
+    with pytest.raises(RuntimeError, match="with statement"):
+        len(scene.driver.client.mirror())
+    scene.open(a="1", b="2")
+    mirror = scene.mirror
+    assert mirror == {"a": "1", "b": "2"}
+    assert (mirror["a"], mirror.get("c"), "b" in mirror, len(mirror), mirror.trouble) == ("1", None, True, 2, None)
+    for mapping in (mirror, mirror.snapshot()):
+        with pytest.raises(TypeError):
+            mapping["a"] = "2"
+
+
+@pytest.mark.parametrize(
+    ("change", "result"),
+    [
+        (event("t1", "b", ""), {"a1": "1", "a2": "2", "b": ""}),
+        (event("t1", "a1", kind="delete"), {"a2": "2", "b": "3"}),
+        (event("t1", "b", kind="expire"), {"a1": "1", "a2": "2"}),
+        (event("t1", "a", kind="delete_prefix"), {"b": "3"}),
+    ],
+    ids=["set", "delete", "expire", "delete_prefix"],
+)
+def test_a_change_replaces_the_snapshot(scene: Scene, change: bytes, result: dict[str, str]) -> None:
+    stream = scene.open(a1="1", a2="2", b="3")
+    before = scene.mirror.snapshot()
+    stream.send(change)
+    assert scene.wait(before) == result
+    assert before == {"a1": "1", "a2": "2", "b": "3"}
+
+
+def test_half_of_a_batch_is_not_shown_and_is_fetched_again_after_a_break(scene: Scene) -> None:
+    stream = scene.open(a="0", b="0")
+    before = scene.mirror.snapshot()
+    stream.send(event("t1", "a", "1", more=True))
+    with pytest.raises(WaitTimeout):
+        scene.wait(before, BRIEF_S)
+    stream.connection.close()
+    scene.next_watch("t0").stream(MORE).send(event("t1", "a", "1", more=True) + event("t2", "b", "1"))
+    assert scene.wait(before) == {"a": "1", "b": "1"}
+
+
+def test_after_compacted_a_mirror_keeps_its_keys_until_it_has_scanned_again(scene: Scene) -> None:
+    scene.open(a="0").connection.close()
+    before = scene.mirror.snapshot()
+    scene.next_watch("t0").refuse(410, "COMPACTED")
+    scene.nodes.next().refuse(403, "FORBIDDEN")
+    scene.answer_scan("t9", b="1")
+    watch = scene.next_watch("t9")
+    assert (scene.mirror.trouble.code, scene.mirror) == ("FORBIDDEN", {"a": "0"})
+    watch.stream(MORE)
+    rescanned = scene.wait(before)
+    assert (rescanned, scene.mirror.trouble) == ({"b": "1"}, None)
+    watch.send(event("t10", "c", "2"))
+    assert scene.wait(rescanned) == {"b": "1", "c": "2"}
+
+
+def test_entering_scans_again_if_the_first_scan_is_too_old_to_watch_from(scene: Scene) -> None:
+    entering = scene.driver.mirror("")
+    scene.answer_scan("t0", a="0")
+    scene.next_watch("t0").refuse(410, "COMPACTED")
+    scene.answer_scan("t1", a="1")
+    scene.next_watch("t1").stream(MORE)
+    assert entering.result(PATIENCE_S) == {"a": "1"}
+
+
+def test_entering_raises_if_no_node_marks_the_ends_of_batches(kind: Any) -> None:
+    with closing(ManualNodes(1)) as nodes, driver(kind, nodes.addresses) as made:
+        scene = Scene(nodes, made)
+        now = [0.0]
+        made.client._clock = made.client._session._clock = lambda: now[0]
+        entering = made.mirror("")
+        scene.answer_scan("t0")
+        watch = scene.next_watch("t0")
+        now[0] = PATIENCE_S + 1
+        watch.stream()
+        with pytest.raises(UpgradePending, match="Upgrade the nodes"):
+            entering.result(PATIENCE_S)
+
+
+def test_a_mirror_ignores_an_old_node_and_reports_it_as_trouble(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dkv.client.watches.watching.TROUBLE_S", 0.0)
+    scene.open(a="0").connection.close()
+    before = scene.mirror.snapshot()
+    scene.next_watch("t0").stream().wait_closed()
+    watch = scene.next_watch("t0")
+    assert isinstance(scene.mirror.trouble, UpgradePending)
+    assert scene.mirror.snapshot() is before
+    watch.stream(MORE).send(event("t1", "a", "1"))
+    assert scene.wait(before) == {"a": "1"}
+
+
+def test_a_mirror_of_a_replaced_cluster_keeps_its_keys_and_ends(scene: Scene) -> None:
+    scene.open(a="0").connection.close()
+    scene.next_watch("t0").refuse(421, "WRONG_CLUSTER")
+    with pytest.raises(ClusterReplaced):
+        scene.wait(scene.mirror.snapshot())
+    assert isinstance(scene.mirror.trouble, ClusterReplaced)
+    assert scene.mirror == {"a": "0"}
+
+
+def test_leaving_the_block_ends_the_watch_and_the_waits(scene: Scene) -> None:
+    stream = scene.open(a="0")
+    waiting = scene.driver.start(scene.mirror.wait)
+    scene.driver.leave(scene.mirror)
+    stream.wait_closed()
+    with pytest.raises(ClientClosed):
+        waiting.result(PATIENCE_S)
+    assert scene.mirror == {"a": "0"}
+
+
+def test_a_mirror_reports_trouble_in_a_forked_child(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    scene.open(a="0")
+    monkeypatch.setattr(scene.mirror, "_pid", os.getpid() + 1)
+    assert "forked child" in str(scene.mirror.trouble)
+    monkeypatch.undo()

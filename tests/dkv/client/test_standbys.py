@@ -1,0 +1,114 @@
+"""Both clients keep a suspect stream until another node has accepted the watch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from dkv.client import AsyncClient, Client
+from dkv.client.watches import failover
+from tests.dkv.client.streaming import PATIENCE_S, Asked, Driver, ManualNodes, driver, event
+from tests.system.processes import eventually
+
+FAST_PINGS = "X-DKV-Ping: 0.02"
+SLOW_PINGS = "X-DKV-Ping: 60"
+LEADERLESS = b": no leader\n\n"
+
+
+class Scene:
+    def __init__(self, nodes: ManualNodes, driver: Driver) -> None:
+        self.nodes = nodes
+        self.driver = driver
+        self.watch: Any = None
+
+    def open(self, *headers: str) -> tuple[Asked, Future[Any]]:
+        """Return the first stream, and the read of its first event."""
+        opening = self.driver.watch("k")
+        first = self.nodes.next().stream(*headers)
+        first.send(b"id: t0\n\n")
+        self.watch = opening.result(PATIENCE_S)
+        return first, self.driver.read(self.watch)
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def scene(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+    monkeypatch.setattr(failover, "TIMEOUT_S_MIN", 2 * PATIENCE_S)
+    monkeypatch.setattr(failover, "TIMEOUT_S_MAX", 2 * PATIENCE_S)
+    monkeypatch.setattr(failover, "PAUSE_S_MIN", 0.01)
+    with closing(ManualNodes(3)) as nodes, driver(request.param, nodes.addresses) as made:
+        yield Scene(nodes, made)
+
+
+def test_a_silent_stream_is_replaced_by_an_accepted_standby(scene: Scene) -> None:
+    first, reading = scene.open(FAST_PINGS)
+    standby = scene.nodes.next()
+    assert standby.node != first.node
+    assert standby.path.endswith("from=t0")
+    standby.stream().send(event("t1", "k", "moved"))
+    assert reading.result(PATIENCE_S).val == "moved"
+    assert scene.watch.trouble is None
+    first.wait_closed()
+
+
+def test_further_leaderless_pings_and_heartbeats_do_not_end_a_standby(scene: Scene) -> None:
+    first, reading = scene.open(SLOW_PINGS)
+    first.send(LEADERLESS)
+    standby = scene.nodes.next()
+    first.send(LEADERLESS + b": alive\nid: t0\n\n")
+    with pytest.raises(TimeoutError):
+        reading.result(2 * failover.CHECK_S)
+    standby.stream().send(event("t1", "k", "moved"))
+    assert reading.result(PATIENCE_S).val == "moved"
+
+
+def test_a_stream_that_recovers_is_kept(scene: Scene) -> None:
+    first, reading = scene.open(SLOW_PINGS)
+    first.send(LEADERLESS)
+    standby = scene.nodes.next()
+    first.send(b":\n\n")
+    standby.wait_closed()
+    first.send(event("t1", "k", "stayed"))
+    assert reading.result(PATIENCE_S).val == "stayed"
+
+
+def test_an_event_of_the_first_stream_is_not_repeated_by_a_standby(scene: Scene) -> None:
+    first, reading = scene.open(SLOW_PINGS)
+    first.send(LEADERLESS)
+    outdated = scene.nodes.next()
+    first.send(event("t1", "k", "one"))
+    assert reading.result(PATIENCE_S).val == "one"
+    outdated.wait_closed()
+    reading = scene.driver.read(scene.watch)
+    standby = scene.nodes.next()
+    assert standby.path.endswith("from=t1")
+    standby.stream().send(event("t2", "k", "two"))
+    assert reading.result(PATIENCE_S).val == "two"
+
+
+def test_refused_standbys_cost_neither_the_watch_nor_its_stream(scene: Scene) -> None:
+    first, reading = scene.open(FAST_PINGS)
+    for _ in range(3):
+        scene.nodes.next().refuse(410, "COMPACTED")
+    first.send(event("t1", "k", "stayed"))
+    assert reading.result(PATIENCE_S).val == "stayed"
+
+
+def test_a_late_heartbeat_is_trouble_while_a_standby_waits(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.02)
+    _, reading = scene.open(FAST_PINGS, "X-DKV-Heartbeat: 15")
+    standby = scene.nodes.next()
+    eventually(lambda: "has sent nothing" in str(scene.watch.trouble), True)
+    standby.stream().send(event("t1", "k", "moved"))
+    reading.result(PATIENCE_S)
+    assert scene.watch.trouble is None
+
+
+def test_closing_a_watch_closes_its_standby(scene: Scene) -> None:
+    scene.open(FAST_PINGS)
+    standby = scene.nodes.next()
+    scene.driver.leave(scene.watch)
+    standby.wait_closed()
