@@ -42,7 +42,7 @@ def watch_command(options: Options, prefix: str, token: str | None, is_key: bool
 
     The watch reconnects automatically, and warns on standard error if no node is available. It ends on Ctrl-C, after
     --timeout, or with an error if changes were missed or the cluster was replaced. With -o json each line has a token,
-    from which --from resumes.
+    from which --from resumes, and has "more" unless it ends its batch.
 
     \b
     Examples:

@@ -217,9 +217,12 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
         id="watchKeys",
         tag="Keys",
         summary="Every change of keys, as Server-Sent Events",
-        detail="A stream that ends when the client hangs up. The `id` of each event is a token to resume from.",
+        detail=(
+            "A stream that ends when the client hangs up. The `id` of each event is a token to resume from. "
+            "All events of a batch or transaction but the last have `more`."
+        ),
         parameters=WATCH.parameters,
-        headers=("Last-Event-ID", "X-DKV-Timeout"),
+        headers=("Last-Event-ID", "X-DKV-Ping", "X-DKV-Timeout"),
         answer_types=(EVENTS,),
         errors=(*READ, Compacted, HistoryElsewhere),
     ),

@@ -102,7 +102,7 @@ def test_the_manual_s_copy_follows_every_kind_of_change(start: Start, change: st
     node = start("n1")
     node.put("config/a/1", "1")
     node.put("config/b", "2")
-    shown = example("python-client.md", "python", "token=scan.token")
+    shown = example("python-client.md", "python", "client.mirror(")
     code = re.sub(r'Client\("[^"]*"\)', f"Client({rest(node)}, {PATIENCE_S})", shown)
     names: dict[str, Any] = {}
     exec(code.replace('client.set("config/colour", "red")', change), names)

@@ -85,11 +85,12 @@ def test_a_service_is_registered_again_after_a_loss(address):
 def test_settings_reload_after_an_outage_and_their_thread_stops_in_one(start, caplog):
     node, values = start("n1"), queue.Queue()
     with printed("Settings", node.ready["rest"]) as (client, names), running(names["follow"], "k", values.put):
+        assert values.get(timeout=PATIENCE_S) == {}
         node.end()
         eventually(lambda: "may be out of date" in caplog.text, True)
         node = start("n1", rest=node.ready["rest"])
         client.set("k", "new")
-        assert values.get(timeout=PATIENCE_S) == "new"
+        assert values.get(timeout=PATIENCE_S) == {"k": "new"}
         node.end()
 
 
