@@ -5,7 +5,8 @@ Each group keeps its newest changes in a *history* (``dkv.kv.history``). Each ev
 
 - ``feed`` turns a token into a position in each history; in a sharded cluster it uses ``sharded_feed`` and ``resume``.
 - ``history_search`` asks other nodes if this node's history does not go back far enough.
-- ``mirrors`` copies the histories of other groups to this node, and ``merge`` reads all of them as one stream.
+- ``mirrors`` copies the histories of other groups to this node, from the replicas that ``pull_source`` chooses.
+- ``merge`` reads all histories as one stream.
 - ``watchers`` writes the changes to the connections, and ``contact`` detects that the node is cut off.
 - ``chunk_cache`` lets watchers that resume from the same token share the encoding of their events.
 - ``pings`` schedules the frequent signs of life that the Python clients ask for.

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import count
 from typing import Final
 
 import msgspec
@@ -23,6 +22,7 @@ from dkv.kv.structs import Excerpt
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.watch.feed import ReplicaTrack
+from dkv.watch.pull_source import PullSource
 
 POLL_S: Final = 0.5
 """The timeout of a long poll. A replica with no new changes answers after this time, which shows that it is alive."""
@@ -160,20 +160,20 @@ class Mirror:
             self._routing.mirrors.remove(self)
 
     async def _copy(self) -> None:
-        leader = self._routing.leader(self.group)
-        rotation = count()
+        routing = self._routing
+        source = PullSource(routing.me, routing.leader(self.group))
         while True:
-            hosts = self._hosts()
-            node = leader or hosts[next(rotation) % len(hosts)]
-            if (local := self._routing.serving(self.group)) is not None and local.replica.leader is not None:
-                node = self._routing.me
+            local = routing.serving(self.group)
+            has_led_replica = local is not None and local.replica.leader is not None
+            node = source.choose(self._hosts(), routing.clock.now(), has_led_replica=has_led_replica)
             try:
                 pulled = await self._next(node)
             except DkvError:
-                leader = None
+                source.failed(node, routing.clock.now())
                 await asyncio.sleep(RETRY_S)
             else:
-                if (leader := pulled.leader) is not None:
+                source.answered(node, pulled.leader)
+                if pulled.leader is not None:
                     self.silent_beats = 0
                 self._append_pulled(pulled)
                 await asyncio.sleep(PACE_S if self.revision >= pulled.revision else 0)

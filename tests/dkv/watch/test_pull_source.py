@@ -1,0 +1,44 @@
+"""From which replica a node copies a group's history."""
+
+from __future__ import annotations
+
+from dkv.raft.contracts import NodeId
+from dkv.watch.pull_source import AVOIDED_S, ELECTION_S, PullSource
+
+ME, A, B, C = "me", "a", "b", "c"
+
+
+def choices(source: PullSource, hosts: list[NodeId], now: float) -> set[NodeId]:
+    return {source.choose(hosts, now, has_led_replica=False) for _ in hosts}
+
+
+def test_a_node_without_a_replica_follows_the_leader() -> None:
+    source = PullSource(ME, A)
+    assert choices(source, [A, B, C], 0.0) == {A}
+    source.answered(A, B)
+    assert choices(source, [A, B, C], 0.0) == {B}
+
+
+def test_a_failed_leader_is_avoided_for_a_while_although_others_name_it() -> None:
+    source = PullSource(ME, A)
+    source.failed(A, 0.0)
+    assert choices(source, [A, B, C], 0.1) == {B, C}
+    source.answered(B, A)
+    assert choices(source, [A, B, C], 0.2) == {B, C}
+    assert choices(source, [A, B, C], AVOIDED_S) == {A}
+
+
+def test_all_nodes_are_tried_again_when_all_have_failed() -> None:
+    source = PullSource(ME, A)
+    for node in (A, B):
+        source.failed(node, 0.0)
+    assert choices(source, [A, B], 0.1) == {A, B}
+
+
+def test_the_local_replica_is_kept_during_an_election_but_not_for_longer() -> None:
+    source = PullSource(ME, A)
+    assert source.choose([ME, A, B], 0.0, has_led_replica=True) == ME
+    source.answered(ME, None)
+    assert choices(source, [ME, A, B], ELECTION_S / 2) == {ME}
+    assert choices(source, [A, B], ELECTION_S / 2) == {A, B}, "the replica has moved away"
+    assert choices(source, [ME, A, B], ELECTION_S) == {ME, A, B}
