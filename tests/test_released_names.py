@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,11 @@ def test_nothing_that_was_released_is_gone():
 def test_a_removal_is_found_and_an_addition_allowed():
     found = {"dkv get": ["--level", "--new"], "dkv new": []}
     assert list(missing("dkv get: --level --meta\nGET /:", found)) == ["dkv get: --meta", "GET /"]
+
+
+@pytest.mark.parametrize("package", ["dkv", "dkv_harness"])
+def test_type_checkers_may_read_the_package(package):
+    assert (files(package) / "py.typed").is_file()
 
 
 @pytest.mark.slow

@@ -92,17 +92,32 @@ def test_the_users_come_with_the_package(cluster: Path, tmp_path: Path) -> None:
     assert all(name in out for name in ("dkv: 3 nodes", "kv:get", "kv:set"))
 
 
-def test_load_tests_that_import_the_parts_go_on_working() -> None:
-    """``loadtests.kv`` has been the place of what is in the package; both names are one module, with its flags once."""
+def test_importing_several_load_tests_registers_each_flag_once() -> None:
+    """Locust's parser raises an error for a flag that is registered twice."""
     mine = (
-        "from loadtests.kv.run import install; from loadtests.kv.user import KvUser; import loadtests.kv.zipf;"
-        "install(); from loadtests import kv_mixed, kv_read, kv_write; from dkv_harness.load.users import user;"
-        "assert KvUser is user.KvUser and issubclass(kv_mixed.MixedUser, KvUser), KvUser;"
+        "from dkv_harness.load.dkv_users import KvUser, install;"
+        "install(); from loadtests import kv_mixed, kv_read, kv_write;"
+        "assert issubclass(kv_mixed.MixedUser, KvUser), KvUser;"
         "import locust.argument_parser as told; print(told.get_parser().format_help())"
     )
     done = subprocess.run([sys.executable, "-c", mine], capture_output=True, text=True, timeout=RUN_S)
     assert done.returncode == 0, done.stderr
     assert "--dkv-value-size" in done.stdout
+
+
+def test_the_example_files_have_the_same_mix_as_the_packaged_users() -> None:
+    script = """
+from dkv_harness.load import dkv_users
+from loadtests import kv_mixed, kv_read, kv_watch, kv_wide, kv_write
+
+def mix(user):
+    return user.__module__, user.weight, [task.locust_tag_set for task in user.tasks]
+
+for user in (kv_mixed.MixedUser, kv_read.ReadHeavyUser, kv_watch.WatchUser, kv_wide.WideUser, kv_write.WriteHeavyUser):
+    assert mix(user) == mix(getattr(dkv_users, user.__name__)), user
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=RUN_S)
+    assert done.returncode == 0, done.stderr
 
 
 def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path, tmp_path: Path) -> None:

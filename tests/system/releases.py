@@ -33,8 +33,8 @@ _UNPACKED: dict[str, Path] = {}
 """Version → its first folder. Later tests share that, or each would compile the sources again, which takes seconds."""
 
 
-def archive(version: str, directory: Path, folder: str = "dkv") -> Path:
-    """A zip file in ``directory`` with a folder of that version. The package ``dkv`` lies as in its plain wheel.
+def archive(version: str, directory: Path) -> Path:
+    """A zip file in ``directory`` with the package ``dkv`` of that version, laid out as in its plain wheel.
 
     Skips the test where the history is missing. ``DKV_CHECKOUT`` names the repository for tests that run in a copy of
     the tree, as those of ``.ci/compiled`` do.
@@ -50,7 +50,7 @@ def archive(version: str, directory: Path, folder: str = "dkv") -> Path:
             f"`git fetch --unshallow`. Git says: {found.stderr.strip()}"
         )
     path = directory.absolute() / f"dkv-{version}-py3-none-any.whl"
-    subprocess.run([*git, "archive", "--format=zip", "-0", f"--output={path}", commit, folder], check=True)
+    subprocess.run([*git, "archive", "--format=zip", "-0", f"--output={path}", commit, "dkv"], check=True)
     return path
 
 
