@@ -40,10 +40,8 @@ from dkv.errors import (
     DkvError,
     Forbidden,
     Outcome,
-    RouteNotFound,
     TooLarge,
     UnknownOutcome,
-    UpgradePending,
 )
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 from dkv.notation import quoted
@@ -139,7 +137,6 @@ class Importer:
         self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
         self._last_confirmed: _Batch | None = None
-        self._nodes_take_cheap_calls = True
         self._may_have_stored_later_lines = False
         """Whether lines after ``next_line`` may have been stored."""
         self.next_line = first
@@ -250,8 +247,8 @@ class Importer:
         """
         probe = calls.sets_in_txn([{"cmd": "get", "key": batch.commands[0]["key"]}], _new_id())
         try:
-            # An invalid key is reported with its line by the batch itself. Old nodes lack transactions.
-            with suppress(BadRequest, TooLarge, Forbidden, RouteNotFound, UpgradePending):
+            # An invalid key is reported with its line by the batch itself.
+            with suppress(BadRequest, TooLarge, Forbidden):
                 self._run(batch, probe)
         except DkvError as error:
             error.message = f"{error.message} {self.where_it_stands()}"
@@ -298,23 +295,16 @@ class Importer:
         return self._run(batch, calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
-        """Send a batch in the way that costs the cluster least. Fall back to an ordinary batch for nodes before 0.7.
+        """Send a batch in the way that costs the cluster least.
 
         A sharded cluster gets a non-atomic batch, which needs no two-phase commit. An unsharded one gets a transaction
         if possible, because that has a single idempotency id. An ordinary batch has an id for each set, and storing an
         id costs as much as the set.
         """
-        call = None
         if self._client._session.nodes.routes.is_sharded:
-            call = calls.sets(batch.commands, _new_id(), atomic=False)
-        elif not self._keep_existing and not batch.is_risky and len(batch.keys) == len(batch.commands):
-            call = calls.sets_in_txn(batch.commands, _new_id())
-        if call is not None and self._nodes_take_cheap_calls:
-            try:
-                return self._run(batch, call)
-            except (BadRequest, RouteNotFound, UpgradePending):
-                # Resending is safe: had any attempt been applied, the error would be UnknownOutcome.
-                self._nodes_take_cheap_calls = False
+            return self._run(batch, calls.sets(batch.commands, _new_id(), atomic=False))
+        if not self._keep_existing and not batch.is_risky and len(batch.keys) == len(batch.commands):
+            return self._run(batch, calls.sets_in_txn(batch.commands, _new_id()))
         return self._ask(batch, batch.commands)
 
     def _confirm_oldest(self) -> None:

@@ -379,7 +379,6 @@ def as_data(run: Recording) -> dict[str, Any]:
     return {
         "schema_version": 1,
         "abstract": abstract(run),
-        "targets": [],  # Always empty; kept for programs written against earlier releases.
         "cells": [
             {
                 "cell": cell,

@@ -15,7 +15,7 @@ from dkv.api.routes.txn import parse_txn
 from dkv.cli import importer
 from dkv.cli.importer import Importer
 from dkv.client.requests.protocol import STORED
-from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader, RouteNotFound, UnknownOutcome, UpgradePending
+from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader, UnknownOutcome
 
 
 def commands_of(call):
@@ -101,20 +101,16 @@ SPLIT, TXN = "/?atomic=false", "/v1/txn?replies=false"
 
 
 @pytest.mark.parametrize(
-    ("keys", "is_sharded", "keep", "refusal", "paths"),
+    ("keys", "is_sharded", "keep", "paths"),
     [
-        ("abcd", True, False, None, [SPLIT, SPLIT]),
-        ("abcd", True, False, BadRequest("No."), [SPLIT, "/", "/"]),
-        ("abcd", False, False, None, ["/", TXN]),
-        ("abcc", False, False, None, ["/", "/"]),
-        ("abcd", False, True, None, ["/", "/"]),
-        ("abcdcd", False, False, BadRequest("No."), ["/", TXN, "/", "/"]),
-        ("abcd", False, False, RouteNotFound("No."), ["/", TXN, "/"]),
-        ("abcd", False, False, UpgradePending("No."), ["/", TXN, "/"]),
+        ("abcd", True, False, [SPLIT, SPLIT]),
+        ("abcd", False, False, ["/", TXN]),
+        ("abcc", False, False, ["/", "/"]),
+        ("abcd", False, True, ["/", "/"]),
     ],
 )
-def test_it_takes_the_cheapest_way_that_the_cluster_knows(keys, is_sharded, keep, refusal, paths):
-    assert run(cluster := Cluster(0, is_sharded=is_sharded, refusal=refusal), keys, keep=keep).stored == len(keys)
+def test_a_batch_is_sent_in_the_cheapest_way_that_fits_it(keys, is_sharded, keep, paths):
+    assert run(cluster := Cluster(0, is_sharded=is_sharded), keys, keep=keep).stored == len(keys)
     assert cluster.paths == paths
 
 

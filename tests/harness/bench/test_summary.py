@@ -130,7 +130,6 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
 
 def test_for_programs_with_quartiles(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
-    assert found["targets"] == []
     assert len(found["cells"]) == len(CELLS) * len(SYSTEMS)
     rate = found["cells"][0]["rate_per_s"]
     assert rate["low"] <= rate["q1"] <= rate["median"] <= rate["q3"] <= rate["high"]

@@ -362,10 +362,9 @@ def test_a_full_machine_is_named_beside_a_missed_recovery_and_excuses_nothing(la
     assert any("recovery time may be due to the machine" in warning for warning in found.warnings) is is_named
 
 
-def test_a_report_has_only_the_positions_that_a_master_of_0_15_accepts() -> None:
+def test_a_workers_report_gives_the_master_its_starting_and_paced_users() -> None:
     master, worker = Ledger(0), Ledger(0)
     worker.users["w"] = Users(starting=2, paced=["Mine"])
     taken = json.loads(json.dumps(worker.take()))
-    assert taken["users"] == {"w": [[], [], math.inf, 2]}
     master.add(taken)
     assert (master.users["w"].starting, master.users["w"].paced) == (2, ["Mine"])

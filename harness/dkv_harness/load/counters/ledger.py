@@ -28,8 +28,6 @@ name its requests has a name for each URL.
 """
 OTHER_CODES = "(other codes)"
 """Stands for all codes after the first NAMES_MAX, since a locustfile's own message may differ for each failure."""
-POSITIONAL_FIELDS = 4
-"""The fields of ``Users`` that a worker reports by position. A master of version 0.15 accepts no more."""
 
 
 class Wait(NamedTuple):
@@ -263,9 +261,7 @@ class Ledger:
 
     def take(self) -> dict[str, Any]:
         """Remove what was counted, and return it as plain values for the master's ``add``."""
-        users = {process: each[:POSITIONAL_FIELDS] for process, each in self.users.items()}
-        paced = {process: each.paced for process, each in self.users.items()}
-        waits = {"users": users, "paced": paced, "abandoned": self.abandoned, "slept_s": self.slept_s}
+        waits = {"users": dict(self.users), "abandoned": self.abandoned, "slept_s": self.slept_s}
         kept = {"seconds": self.timeline.take(), "nodes": self.timeline.shares.take(), "requests": self.log.take()}
         return self.cut().encode() | waits | kept
 
@@ -277,8 +273,7 @@ class Ledger:
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
         for process, (requests, silent, *rest) in taken["users"].items():
-            users = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
-            self.users[process] = users._replace(paced=taken.get("paced", {}).get(process, ()))
+            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
         if self.keeps_requests:
             self.log.add(taken["requests"])
         if self.keeps_seconds:
