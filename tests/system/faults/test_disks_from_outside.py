@@ -6,6 +6,7 @@ import asyncio
 import math
 import random
 import shlex
+import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -178,20 +179,21 @@ def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_rolled", [False, True])
 def test_a_node_restarts_inside_a_block_with_a_full_disk(dkv_cluster: MakeCluster, is_rolled: bool) -> None:
     cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
+    run_dir = cluster.cluster.run_dir
 
-    def write() -> None:
-        """Only the node's own mount namespace has the disk."""
-        pid = cluster.cluster.survey().member("n3").pid
-        Path(f"/proc/{pid}/root{cluster.cluster.run_dir.data('n3')}/probe").write_text("data")
+    def write_error() -> str:
+        """Write in the node's mount namespace, since only that has the disk. Return "" for a success."""
+        program = "import pathlib, sys; pathlib.Path(sys.argv[1]).write_text('data')"
+        command = [*run_dir.load().node("n3").entry, sys.executable, "-c", program, run_dir.data("n3") / "probe"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False).stderr
 
     with cluster.disk_full("n3"):
         if is_rolled:
             cluster.roll("n3")
         else:
             cluster.cluster.restart("n3")
-        with pytest.raises(OSError, match="No space left"):
-            write()
-    write()
+        assert "No space left" in write_error()
+    assert write_error() == ""
 
 
 def test_dkv_keeps_a_write_through_a_power_loss_a_full_disk_and_damage(

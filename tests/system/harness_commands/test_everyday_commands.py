@@ -74,16 +74,13 @@ def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     run_dir = up(harness, 1, "--node-command", f"sh {script}", "--cpu", "0.1")
     node = psutil.Process(process(run_dir, "n1")["pid"])
     assert "serve" in node.cmdline()
+    eventually(lambda: process(run_dir, "n1")["cpu_limit"], 0.1)
 
-    with Client([run_dir.load().node("n1").rest], 30) as client:
-        held_s = process(run_dir, "n1")["throttled_s"]
-
-        def is_limited():
-            for _ in range(100):
-                client.get("absent")
-            return process(run_dir, "n1")["throttled_s"] > held_s
-
-        eventually(is_limited, True)
+    # On a busy machine, no load makes a node use 10 % of a core. Even an idle node exceeds this share.
+    ask(run_dir, "limit", share=0.00001)
+    eventually(node.status, psutil.STATUS_STOPPED)
+    ask(run_dir, "limit", share=0.1)
+    eventually(lambda: node.status() == psutil.STATUS_STOPPED, False)
 
     run(harness, "pause", "n1")
     assert node.status() == psutil.STATUS_STOPPED
