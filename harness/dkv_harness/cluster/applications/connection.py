@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import select
 import socket
 import ssl
 import time
@@ -22,6 +23,8 @@ from dkv_harness.cluster.applications.translation import Translator, Untranslata
 from dkv_harness.cluster.definitions.application_faults import LOSE_REPLIES, RESET
 
 _TLS_HANDSHAKE = b"\x16"
+_HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
+"""The event for a socket whose other end has finished sending, even if data is unread. Only Linux has POLLRDHUP."""
 _HANDSHAKE_TRIPS = 2
 """How often the handshake of TCP crosses the link before a request can. That of TLS 1.3 adds as many."""
 
@@ -85,8 +88,12 @@ class Connection:
                 raise ConnectionResetError
             is_tls = first == _TLS_HANDSHAKE
             await self._wait_for_link(_HANDSHAKE_TRIPS * (2 if is_tls else 1))
+            if is_tls:
+                _raise_if_hung_up(accepted)
             context = self._route.serving_context() if is_tls else None
             await self._route.dial(self._node, is_tls=is_tls)
+            if is_tls:
+                _raise_if_hung_up(accepted)
             self._accepted = None
             await asyncio.get_running_loop().connect_accepted_socket(lambda: self._application, accepted, ssl=context)
         except OSError:
@@ -157,6 +164,18 @@ def _bad_gateway(text: str) -> bytes:
     body = json.dumps({"error": f"dkv-harness: {text}"}).encode()
     head = b"HTTP/1.1 502 Bad Gateway\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
     return head + body
+
+
+def _raise_if_hung_up(accepted: socket.socket) -> None:
+    """Raise ConnectionResetError if the application has closed its end of a connection whose TLS handshake is pending.
+
+    It cannot have sent a request. A long cut leaves thousands of such attempts, whose handshakes would delay the live
+    connections until those time out too.
+    """
+    poll = select.poll()
+    poll.register(accepted, _HUNG_UP)
+    if poll.poll(0):
+        raise ConnectionResetError
 
 
 async def _first_byte(accepted: socket.socket) -> bytes:

@@ -10,7 +10,7 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -27,7 +27,7 @@ from dkv_harness.errors import Refused
 from dkv_harness.runtime import linux
 
 RETRY_S = 0.02
-"""How often a starting node's port is tried, and how long accepting rests when no descriptor is left."""
+"""The least time between two checks of a node's port, and how long accepting rests when no descriptor is left."""
 
 
 class Destination(NamedTuple):
@@ -124,6 +124,9 @@ class Link:
 
     It refuses connections whenever the node does, since a client then knows that its request was not sent. Only a cut
     hides that, as a real one would.
+
+    The kernel accepts a connection before the link hears of it, so the link must know in advance whether the node
+    listens. It therefore keeps an idle connection to the node, which a stopping node closes right after its port.
     """
 
     def __init__(self, node: Destination, run_dir: RunDir, translate: Callable[[str], str]) -> None:
@@ -142,7 +145,8 @@ class Link:
         self._listener: socket.socket | None = None
         self._connections: set[Connection] = set()
         self._node_listens = node.is_running
-        self._probing: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
+        self._must_check_port = asyncio.Event()
 
     def follow_node(self, node: Destination) -> None:
         self.node = node
@@ -177,17 +181,17 @@ class Link:
             await asyncio.get_running_loop().create_connection(lambda: protocol, host, int(port), ssl=context)
         except ConnectionRefusedError:  # The node is starting or stopping.
             self._node_listens = False
+            self._must_check_port.set()
             self._adjust()
             raise
 
     def _adjust(self) -> None:
-        """Listen or stop listening, and watch for the port of a node that is starting."""
-        must_probe = self.node.is_running and not self._node_listens
-        if must_probe and self._probing is None:
-            self._probing = asyncio.create_task(self._probe())
-        elif not must_probe and self._probing is not None:
-            self._probing.cancel()
-            self._probing = None
+        """Listen or stop listening, and watch the node's port while its process runs."""
+        if self.node.is_running and self._watching is None:
+            self._watching = asyncio.create_task(self._watch_port())
+        elif not self.node.is_running and self._watching is not None:
+            self._watching.cancel()
+            self._watching = None
         must_listen = self._node_listens or self.faults.has(CUT)
         if must_listen and self._listener is None:
             self._listen()
@@ -196,14 +200,22 @@ class Link:
             self._listener.close()
             self._listener = None
 
-    async def _probe(self) -> None:
-        while not self._node_listens:
-            try:
-                await self.dial(_HangsUp(), is_tls=False)
-                self._node_listens = True
-            except OSError:
-                await asyncio.sleep(RETRY_S)
-        self._adjust()
+    async def _watch_port(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            next_check_at = loop.time() + RETRY_S
+            with suppress(OSError):
+                await self._hold_idle_connection()
+            await asyncio.sleep(max(0.0, next_check_at - loop.time()))
+
+    async def _hold_idle_connection(self) -> None:
+        """Connect to the node, and return when it closes this connection or refuses another one. Raises OSError."""
+        self._must_check_port = asyncio.Event()
+        with closing(_IdleConnection(on_lost=self._must_check_port.set)) as idle:
+            await self.dial(idle, is_tls=False)
+            self._node_listens = True
+            self._adjust()
+            await self._must_check_port.wait()
 
     def _listen(self) -> None:
         try:
@@ -233,9 +245,22 @@ class Link:
         self._connections.add(Connection(accepted, self, self._connections.discard))
 
 
-class _HangsUp(asyncio.Protocol):
+class _IdleConnection(asyncio.Protocol):
+    """A connection that sends nothing, so that the node counts no request."""
+
+    def __init__(self, on_lost: Callable[[], None]) -> None:
+        self._on_lost = on_lost
+        self._transport: asyncio.BaseTransport | None = None
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
+        self._transport = transport
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._on_lost()
+
+    def close(self) -> None:
+        if self._transport is not None:
+            self._transport.close()
 
 
 @lru_cache(NODES_MAX)

@@ -21,7 +21,7 @@ from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.errors import Refused
 
 APPLICATIONS_MAX = 1_000
-"""Each application keeps two descriptors for each node, until the cluster ends."""
+"""Each application keeps three descriptors for each node, until the cluster ends."""
 
 
 class Job(msgspec.Struct):

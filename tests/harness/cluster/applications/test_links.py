@@ -14,13 +14,35 @@ from dkv_harness.cluster.applications.messages import Change
 from dkv_harness.cluster.applications.proxy import Proxy
 from dkv_harness.cluster.configuration.rundir import RunDir
 
+from tests.pki import Pki
 from tests.system.processes import PATIENCE_S
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(PATIENCE_S)]
 
 REQUEST = b"GET / HTTP/1.1\r\n\r\n"
 REPLY = b"HTTP/1.1 204 No Content\r\n\r\n"
+TLS_HELLO = b"\x16\x03\x01"
 QUIET_S = 0.05
+
+
+class NodeEnd(asyncio.StreamReaderProtocol):
+    """The node's end of a connection. Its streams are put into the queue ``active`` when the first bytes arrive."""
+
+    def __init__(self, on_accept, active):
+        self._reader = asyncio.StreamReader()  # The base class holds it only weakly.
+        super().__init__(self._reader, self._accept)
+        self._on_accept = on_accept
+        self._active = active
+
+    def _accept(self, reader, writer):
+        self._streams = reader, writer
+        self._on_accept(writer)
+
+    def data_received(self, data):
+        super().data_received(data)
+        if self._streams:
+            self._active.put_nowait(self._streams)
+            self._streams = None
 
 
 class Bench:
@@ -29,14 +51,18 @@ class Bench:
     def __init__(self, stack, links):
         self.stack = stack
         self.links = links
+        self.open = []
         self.accepted = asyncio.Queue()
+        """The streams of the connections that have sent something. The link's idle connection never does."""
 
     async def listen(self, port=0):
-        def accept(reader, writer):
+        def accept(writer):
             self.stack.callback(writer.close)
-            self.accepted.put_nowait((reader, writer))
+            self.open.append(writer)
 
-        self.server = await asyncio.start_server(accept, "127.0.0.1", port)
+        self.server = await asyncio.get_running_loop().create_server(
+            lambda: NodeEnd(accept, self.accepted), "127.0.0.1", port
+        )
         self.stack.callback(self.server.close)
         self.port = self.server.sockets[0].getsockname()[1]
 
@@ -52,6 +78,11 @@ class Bench:
         reader, writer = await asyncio.open_connection(*self.links.addresses["n1"].split(":"))
         self.stack.callback(writer.close)
         return reader, writer
+
+    def listens(self):
+        """Whether the application's port accepts a connection. The link gets no turn meanwhile."""
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", int(self.links.addresses["n1"].partition(":")[2]))) == 0
 
     async def connected(self):
         """Return the application's streams and the node's, after one request has arrived."""
@@ -163,20 +194,64 @@ async def test_a_fault_of_another_link_has_no_effect(bench):
 
 
 async def test_the_port_refuses_connections_while_the_node_does_unless_it_is_cut(bench):
-    def listens():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", int(bench.links.addresses["n1"].partition(":")[2]))) == 0
-
     bench.server.close()
     bench.tell(is_running=False)
-    assert not listens()
+    assert not bench.listens()
     with bench.links.cut():
-        assert listens()
+        assert bench.listens()
     bench.tell(is_running=True)
     await asyncio.sleep(QUIET_S)
-    assert not listens()
+    assert not bench.listens()
     await bench.listen(bench.port)
-    await until(listens)
+    await until(bench.listens)
+
+
+async def test_the_port_closes_when_a_running_node_closes_its_port_and_connections(bench):
+    await until(lambda: bench.open)
+    bench.server.close()
+    for writer in bench.open:
+        writer.close()
+    await until(lambda: not bench.listens())  # These probes send nothing, so the link does not dial for them.
+    await bench.listen(bench.port)
+    await until(bench.listens)
+
+
+async def test_the_port_stays_open_when_the_node_closes_idle_connections(bench):
+    await until(lambda: bench.open)
+    bench.open.pop().close()
+    await until(lambda: not bench.listens() or bench.open)
+    assert bench.listens()
+
+
+async def test_tls_attempts_that_hung_up_during_a_cut_do_not_reach_the_node(bench, tmp_path):
+    run_dir = RunDir(tmp_path)
+    Pki(run_dir.secrets).issue("n1")
+    await until(lambda: bench.open)
+    (cut,) = bench.inject("cut")
+    abandoned, writer = await bench.dial()
+    writer.write(TLS_HELLO)
+    writer.write_eof()
+    _, waiting = await bench.dial()
+    waiting.write(TLS_HELLO)
+    await until(lambda: cut.has_fired)
+    bench.inject()
+    with pytest.raises(ConnectionResetError):
+        await abandoned.read()
+    await bench.accepted.get()
+    assert len(bench.open) == 2, "only the link's idle connection and the attempt that still waits"
+
+
+async def test_a_plain_request_that_was_half_closed_during_a_cut_gets_its_reply(bench):
+    (cut,) = bench.inject("cut")
+    reader, writer = await bench.dial()
+    writer.write(REQUEST)
+    writer.write_eof()
+    await until(lambda: cut.has_fired)
+    bench.inject()
+    at_node, from_node = await bench.accepted.get()
+    assert await at_node.read() == REQUEST
+    from_node.write(REPLY)
+    assert await reader.readexactly(len(REPLY)) == REPLY
 
 
 @pytest.mark.slow
