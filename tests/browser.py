@@ -71,6 +71,14 @@ class Page:
             while not await self.evaluate(f"Boolean({expression})"):  # noqa: ASYNC110 - the page has no event for us
                 await asyncio.sleep(LOOK_S)
 
+    async def move_pointer(self, x: float, y: float) -> None:
+        await self._call("Input.dispatchMouseEvent", type="mouseMoved", x=x, y=y)
+
+    async def click_at(self, x: float, y: float) -> None:
+        """Press and release the left mouse button there."""
+        for kind in ("mousePressed", "mouseReleased"):
+            await self._call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+
     async def picture(self, bottom: str = "document.documentElement.scrollHeight") -> bytes:
         """A PNG of the page in its full width, from the top down to the expression ``bottom``, in pixels of CSS."""
         await self.evaluate(SETTLED_JS)

@@ -60,6 +60,7 @@ SCRIPTS = (
     "document.js",
     "nodes.js",
     "controls.js",
+    "pointer.js",
     "links.js",
     "groups.js",
     "timeline.js",

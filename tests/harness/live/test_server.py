@@ -201,6 +201,10 @@ def test_buttons_change_the_members(harness: Harness) -> None:
             await double_click(page, "n3", "leave n3", "n3 left")
             await double_click(page, "n1", "add a node", "added n5")
             await double_click(page, "n4", "remove n4", "removed n4")
+            await page.until(f"!{CARD.format('n4')}")
+            await page.until(f"{OFFERED} === 'add a node,heal all'")
+            assert await page.evaluate(f"{BUTTON.format('remove n4')}.disabled"), "the selection stays with n4"
+            await click_after_a_shift(page)
             await double_click(page, "n5", "kill -9 n5", "sent SIGKILL to n5")
             await page.until(f"{OFFERED} === 'start n5,remove n5,add a node,heal all'")
             await double_click(page, "n5", "start n5", "started n5")
@@ -213,6 +217,20 @@ def test_buttons_change_the_members(harness: Harness) -> None:
     states = {node["name"]: node["state"] for node in harness.status()["nodes"]}
     assert states == dict.fromkeys(("n1", "n2", "n5"), "running")
     assert harness.node("n2")["pid"] != old_pid
+
+
+async def click_after_a_shift(page: Page) -> None:
+    """Move n2's card under a pointer that rests on n1's. A click selects n2 only after the pointer has moved."""
+    x, y = await page.evaluate(f"(box => [box.x + 20, box.y + 20])({CARD.format('n1')}.getBoundingClientRect())")
+    await page.move_pointer(x, y)
+    await page.evaluate(f"{CARD.format('n1')}.style.order = 1")
+    await page.move_pointer(x + 1, y)
+    await page.click_at(x + 1, y)
+    assert "click was ignored" in await page.evaluate("document.querySelector('#told').textContent")
+    assert await page.evaluate(f"Boolean({BUTTON.format('remove n4')})")
+    await page.move_pointer(x + 30, y)
+    await page.click_at(x + 30, y)
+    assert await page.evaluate(f"Boolean({BUTTON.format('remove n2')})")
 
 
 async def double_click(page: Page, node: str, label: str, result: str) -> None:

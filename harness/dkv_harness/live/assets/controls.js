@@ -21,8 +21,8 @@ let lastFinishedS = null;
 
 function showControls(dashboard) {
   const card = dashboard.cards.find((one) => one.name === selected);
-  byId('controls').hidden = !card;
-  if (card) keep(byId('buttons'), CONTROLS, (control) => control.verb, createButton, (button, control) => updateButton(button, control, card, dashboard));
+  byId('controls').hidden = !dashboard.cards.length;
+  if (selected) keep(byId('buttons'), CONTROLS, (control) => control.verb, createButton, (button, control) => updateButton(button, control, card, dashboard));
   keep(byId('running'), dashboard.clicks.filter((click) => !click.result), (click) => click.began_s, () => make('li'), (item, click) => {
     const elapsedS = Math.max(0, dashboard.at_s - click.began_s);
     write(item, `${commandLineOf(click.command)}: ${click.progress || 'running'} … ${elapsedS.toFixed(0)} s`);
@@ -39,14 +39,17 @@ function createButton(control) {
   return make('button', { type: 'button', className, onclick: () => act(control.verb, control.ofAll ? [] : [selected]) });
 }
 
+/** ``card`` is that of the selected node, or undefined if that node is gone. */
 function updateButton(button, control, card, dashboard) {
-  const nodes = control.ofAll ? [] : [card.name];
+  const nodes = control.ofAll ? [] : [selected];
   const words = [control.verb, ...nodes].join(' ');
-  const obstacle = dashboard.obstacles[words];
+  const isGone = !control.ofAll && !card;
+  const obstacle = isGone ? `${selected} is no longer in the cluster: select another node` : dashboard.obstacles[words];
   write(button, [control.name ?? control.verb, ...nodes].join(' '));
+  button.purpose = words;
   button.title = visible(obstacle ?? commandLine(control.verb, nodes));
-  const isAble = !control.able || control.able(card, dashboard);
-  button.disabled = !isAble || Boolean(obstacle) || sent.has(words);
+  const isAble = !obstacle && (!control.able || control.able(card, dashboard));
+  button.disabled = !isAble || sent.has(words);
 }
 
 /** What a person would type for it. */

@@ -50,7 +50,7 @@ function showSeats(placement, names) {
 }
 
 function createGroup(id, names) {
-  const seat = (name) => make('button', { type: 'button', onclick: () => act('transfer', [name], id) });
+  const seat = (name) => make('button', { type: 'button', purpose: `transfer ${name} ${id}`, onclick: () => act('transfer', [name], id) });
   const seats = names.map((name) => make('td', { className: 'seat', children: [seat(name)] }));
   return make('tr', { children: [nameCell(id), ...seats, ...Object.keys(GROUP_FIGURES).map(() => make('td'))] });
 }

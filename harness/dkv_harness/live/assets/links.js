@@ -20,7 +20,7 @@ const nameCell = (name) => make('th', { children: [make('bdi', { textContent: na
 
 function cell(source, target) {
   if (source === target) return make('span', { className: 'self' });
-  const button = make('button', { type: 'button', wire: `${source} ${target}` });
+  const button = make('button', { type: 'button', wire: `${source} ${target}`, purpose: `link ${source} ${target}` });
   button.onclick = () => act(button.className === 'cut' ? 'heal' : 'cut', [source, target]);
   return button;
 }

@@ -2,13 +2,14 @@
 
 /** With more nodes, the cards and the table of links no longer fit a screen's width. */
 const FEW_NODES_MAX = 9;
+/** The selected node's name. It stays when that node is gone, or a second click on `remove` would hit another node. */
 let selected = null;
 
 function showCards(dashboard) {
   document.body.classList.toggle('many', dashboard.cards.length > FEW_NODES_MAX);
   document.body.style.setProperty('--nodes', dashboard.cards.length);
   document.querySelector('main').style.setProperty('--name-length', Math.max(2, ...dashboard.cards.map((card) => card.name.length)));
-  if (!dashboard.cards.some((card) => card.name === selected)) selected = dashboard.cards[0]?.name ?? null;
+  selected ??= dashboard.cards[0]?.name ?? null;
   keep(byId('cards'), dashboard.cards, (card) => card.name, createCard, updateCard);
 }
 
@@ -17,7 +18,7 @@ function createCard(card) {
   parts[0].append(make('bdi', { textContent: card.name }), make('span'));
   for (const part of parts.slice(2)) part.classList.add('dim');
   const select = () => { selected = card.name; show(latest); };
-  return make('button', { type: 'button', children: parts, onclick: select });
+  return make('button', { type: 'button', purpose: `select ${card.name}`, children: parts, onclick: select });
 }
 
 function updateCard(element, card) {
