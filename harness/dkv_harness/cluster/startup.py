@@ -1,4 +1,4 @@
-"""Starts a new or stopped cluster and waits until it serves: first for an acknowledged write, then for all voters.
+"""Starts a new or stopped cluster and waits until it serves: for a write, for all voters, and for steady health.
 
 The steps are ``prepare``, ``launch`` and ``wait_serving``. ``give_up`` and ``end`` stop a cluster.
 """
@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 
 from dkv.notation import counted
+from dkv_harness.cluster import steadiness
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
@@ -238,7 +239,7 @@ def launch(
 
 
 def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: float) -> Serving:
-    """Wait for the first write, then until all nodes are voters, then until the groups have settled.
+    """Wait for the first write, then until all nodes are voters, the groups have settled and the cluster is steady.
 
     ``began`` is ``time.time()`` at the start of the command. Raises NodeDied as soon as any node ends.
     """
@@ -251,6 +252,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
             raise Refused(_with_supervisor_log(cluster.run_dir, "the supervisor ended")) from None
         raise
     first_write_s = time.time() - began
+    known = cluster.run_dir.load()
     ask(cluster.run_dir, "founded")
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
     deadline = CatchUpDeadline(max(VOTERS_S, VOTER_S * len(names)))
@@ -267,11 +269,11 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
     try:
         cluster.wait_until(all_vote, deadline, counted(len(names), "voter"), names)
         all_voters_s = time.time() - began
-        known = cluster.run_dir.load()
         moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
         settled_s = time.time() - began
+        steadiness.wait(cluster, names, is_resumed=known is not None and known.founded)
     except Undecided:
-        pass  # The cluster serves anyway, and the status table shows which nodes are not voters.
+        pass  # The cluster serves anyway, and the status table shows what is missing.
     _write_at_leader(writer, {"cmd": "delete", "key": PROBE_KEY}, cluster.credentials)
     return Serving(first_write_s, all_voters_s, cluster.survey(detailed=True), settled_s)
 

@@ -1,0 +1,59 @@
+"""The last wait of a cluster's start: until no election, transfer or reconnection is under way or about to begin.
+
+Without it, a ``status`` right after ``up`` could call the cluster unhealthy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.verbs import moves
+from dkv_harness.runtime.awake_clock import AwakeClock
+from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
+from dkv_harness.survey.status import LINK_DOWN, NO_LEADER, NO_VOTE
+from dkv_harness.survey.survey import Survey
+
+TIMEOUT_S = 15.0
+REBALANCING_S = 1.5
+"""How long the leaders of a restarted sharded cluster must stay the same.
+
+Its stored table still says "settled", although the elections have placed the leaders at random. The balancer notices
+that at its next poll: it polls every 0.5 s, and waits up to 0.5 s for the nodes' reports.
+"""
+TRANSIENT_TROUBLES = frozenset({NO_LEADER, "group_no_leader", NO_VOTE, LINK_DOWN, "snapshot", "lag"})
+"""The troubles that a start causes. Waiting does not end the others, such as a nearly full disk."""
+
+
+def wait(cluster: Cluster, names: Sequence[str], *, is_resumed: bool) -> None:
+    """Wait until the cluster of these nodes is steady. Raises as ``Cluster.wait`` does."""
+    steadiness = Steadiness(is_resumed=is_resumed)
+    clock = AwakeClock()
+    deadline = CatchUpDeadline(TIMEOUT_S)
+    cluster.wait_until(lambda survey: steadiness.is_reached(survey, clock()), deadline, "steady leaders", names)
+
+
+class Steadiness:
+    """Follows the surveys of a starting cluster. ``is_resumed`` says that it started from stored data. No I/O."""
+
+    def __init__(self, *, is_resumed: bool) -> None:
+        self._is_resumed = is_resumed
+        self._leaders: dict[int, str | None] | None = None
+        """The leader of each group, which has been the same since ``_since``. None while the cluster is starting."""
+        self._since = 0.0
+
+    def is_reached(self, survey: Survey, now: float) -> bool:
+        if _is_starting(survey):
+            self._leaders = None
+            return False
+        if survey.group_leaders != self._leaders:
+            self._leaders = survey.group_leaders
+            self._since = now
+        may_rebalance = self._is_resumed and bool(survey.groups)
+        return not may_rebalance or now - self._since >= REBALANCING_S
+
+
+def _is_starting(survey: Survey) -> bool:
+    if survey.leader is None or len(survey.statuses) < len(survey.members) or not moves.is_settled(survey):
+        return True
+    return any(trouble.code in TRANSIENT_TROUBLES for _, trouble in survey.troubles)
