@@ -15,11 +15,13 @@ from typing import Any
 from dkv.notation import counted
 from dkv_harness.checker import cycles, ranks
 from dkv_harness.checker.actions import OBSERVERS, Action, Kind, Model, value_of
-from dkv_harness.checker.algorithms import decide, search
+from dkv_harness.checker.algorithms import SOLO_WIDTH_MAX, decide, search
 from dkv_harness.checker.cycles import Contradiction, Link
 from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.checker.minimal import Reduction, shortest_prefix, until
+from dkv_harness.checker.problem import Problem
 from dkv_harness.checker.ranks import Decline, Flaw, OutOfBounds, Refutation
+from dkv_harness.checker.search import Search
 from dkv_harness.checker.serial import Serial
 from dkv_harness.checker.transactions import are_lists, is_transactional
 from dkv_harness.checker.verdicts import Explanation, Outcome
@@ -442,6 +444,8 @@ STEPS_MAX = 150_000
 """The most search steps for checking one prefix of the history. An undecided prefix counts as linearizable, so a longer
 one is shown.
 """
+STEPS_PER_ACTION = 10
+"""A long prefix gets this many steps for each action instead, because even an easy search takes about one."""
 
 
 def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
@@ -451,7 +455,7 @@ def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> E
         return explanation_of(key, *model.machine(model, operations).explain())
     if is_transactional(model):
         return explain_transactions(model, key, operations)
-    position = shortest_prefix(operations, lambda prefix: refuted(model, prefix))
+    position = shortest_prefix(operations, lambda prefix: refuted(model, prefix), _dead_end_s(model, operations))
     actions = model.actions(until(operations, position))
     broken = next(operation for operation in operations if operation.returned == position)
     shown, sentence = _shown(model, key, actions, operations)
@@ -492,7 +496,26 @@ def refuted(model: Model, operations: Sequence[Operation]) -> bool:
     decided = decide(model, actions)
     if decided is not None:
         return not decided
-    return search(model, actions).advance(STEPS_MAX) is Outcome.NOT
+    return search(model, actions).advance(_steps_for(actions)) is Outcome.NOT
+
+
+def _dead_end_s(model: Model, operations: Sequence[Operation]) -> float | None:
+    """Return the time at which a search finds no way to go on, if the key needs a search and that refutes it.
+
+    ``Search`` runs alone here, because it goes through the history in the order of time.
+    """
+    actions = model.actions(operations)
+    if decide(model, actions) is not None:
+        return None
+    whole = Search(Problem(model, actions), SOLO_WIDTH_MAX)
+    if whole.advance(_steps_for(actions)) is not Outcome.NOT:
+        return None
+    _, time_s = whole.moment()
+    return time_s
+
+
+def _steps_for(actions: Sequence[Action]) -> int:
+    return max(STEPS_MAX, STEPS_PER_ACTION * len(actions))
 
 
 def _proof(refutation: Refutation, actions: Sequence[Action]) -> list[Action]:

@@ -12,12 +12,14 @@ keeps every change that may have produced what it saw:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace as replaced
+from functools import cache
+from itertools import islice
 
 from dkv_harness.checker.actions import CHANGES, OBSERVERS, Action, Kind, Model
 from dkv_harness.checker.algorithms import decide, search
+from dkv_harness.checker.dependencies import RegisterDependencies, StepDependencies
 from dkv_harness.checker.verdicts import Outcome
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
@@ -27,16 +29,41 @@ STEPS_MAX = 100_000
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
 LATER_OVERWRITES_MAX = 20
+SCANNED_MAX = 20_000_000
+SCANS_MIN = 128
+"""Where the state grows by steps, each read in a subset costs a scan of all actions. So a subset is limited to
+``SCANNED_MAX`` scanned actions, which take about 5 s, but it may always have ``SCANS_MIN`` actions.
+"""
 
 
-def shortest_prefix(operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool]) -> int:
+def shortest_prefix(
+    operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool], guess_s: float | None = None
+) -> int:
     """Return the index in the history of the completion at which the history stops being linearizable.
 
-    ``refuted`` returns whether some operations are not linearizable, and must be true of ``operations``.
+    ``refuted`` returns whether some operations are not linearizable, and must be true of ``operations``. ``guess_s`` is
+    the likely time of that completion. It only saves calls of ``refuted``, which are then made at growing distances.
     """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
-    place = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: refuted(until(operations, end)))
-    return ends[place]
+
+    def is_refuted(end: int) -> bool:
+        return refuted(until(operations, end))
+
+    low = 0
+    high = len(ends) - 1
+    if guess_s is not None:
+        earlier = sum(each.returned != NEVER and (each.return_s or 0.0) < guess_s for each in operations)
+        place = min(earlier, high - 1)
+        distance = 1
+        while low <= place < high:
+            if is_refuted(ends[place]):
+                high = place
+                place -= distance
+            else:
+                low = place + 1
+                place += distance
+            distance *= 2
+    return ends[bisect_left(ends, True, low, high, key=is_refuted)]
 
 
 def until(operations: Sequence[Operation], position: int) -> list[Operation]:
@@ -63,9 +90,13 @@ class Reduction:
     def __init__(self, model: Model, actions: Sequence[Action]) -> None:
         self._model = model
         self._actions = actions
-        self._stepped = any(action.kind is Kind.STEPS for action in actions)
         self._trials = self._steps = 0
-        self._needs = self._dependencies()
+        if any(action.kind is Kind.STEPS for action in actions):
+            self._needs = cache(StepDependencies(actions).of)
+            self._subset_max = max(SCANS_MIN, SCANNED_MAX // len(actions))
+        else:
+            self._needs = cache(RegisterDependencies(model, actions).of)
+            self._subset_max = len(actions)
 
     def reduce(self) -> list[Action]:
         """Return a small subset of the actions that is not linearizable. The whole set must not be linearizable.
@@ -73,6 +104,8 @@ class Reduction:
         Halves, quarters and finally single actions are left out, until no more can go or the budget is spent.
         """
         kept = self._refuted_suffix()
+        if len(kept) > self._subset_max:
+            return list(self._actions)
         size = max(1, len(kept) // 2)
         while True:
             smaller = self._without_chunks(kept, size)
@@ -83,12 +116,14 @@ class Reduction:
 
     def _with_later_overwrites(self, kept: list[int]) -> list[int]:
         """Replace each kept change that serves only to overwrite a value by the latest change that serves as well."""
-        needed = set().union(*(self._needs[index] for index in kept))
+        needed = set().union(*map(self._needs, kept))
         for old in kept:
+            if self._is_budget_spent and len(kept) > LATER_OVERWRITES_MAX:
+                break
             if self._actions[old].kind not in CHANGES or old in needed:
                 continue
-            later = [index for index in range(old + 1, kept[-1]) if self._actions[index].kind in CHANGES]
-            for index in later[: -LATER_OVERWRITES_MAX - 1 : -1]:
+            later = (index for index in range(kept[-1] - 1, old, -1) if self._actions[index].kind in CHANGES)
+            for index in islice(later, LATER_OVERWRITES_MAX):
                 other = sorted({*kept, index} - {old})
                 if index not in kept and self.closed(set(other)) == other and self.refuted(other):
                     kept = other
@@ -102,16 +137,20 @@ class Reduction:
         """
         count = len(self._actions)
         size = 4
-        while size < count:
+        while size < count and size <= self._subset_max:
             end = self.closed(set(range(count - size, count)))
             if self.refuted(end):
                 return end
             size *= 2
         return list(range(count))
 
+    @property
+    def _is_budget_spent(self) -> bool:
+        return self._trials >= TRIALS_MAX or self._steps >= TOTAL_STEPS_MAX
+
     def _without_chunks(self, kept: list[int], size: int) -> list[int]:
         start = 0
-        while start < len(kept) and self._trials < TRIALS_MAX and self._steps < TOTAL_STEPS_MAX:
+        while start < len(kept) and not self._is_budget_spent:
             fewer = self.closed({*kept[:start], *kept[start + size :]})
             if len(fewer) < len(kept) and self.refuted(fewer):
                 kept = fewer
@@ -122,7 +161,7 @@ class Reduction:
 
     def closed(self, kept: set[int]) -> list[int]:
         """Return ``kept`` sorted, without the observers that depend on a change which is not in ``kept``."""
-        lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs[index] <= kept]
+        lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs(index) <= kept]
         return sorted(kept.difference(lacking))
 
     def refuted(self, kept: Sequence[int]) -> bool:
@@ -130,7 +169,7 @@ class Reduction:
         self._trials += 1
         here = set(kept)
         actions = [
-            self._actions[index] if self._needs[index] <= here else self._as_plain_write(index) for index in kept
+            self._actions[index] if self._needs(index) <= here else self._as_plain_write(index) for index in kept
         ]
         decided = decide(self._model, actions)
         if decided is not None:
@@ -144,93 +183,3 @@ class Reduction:
     def _as_plain_write(self, index: int) -> Action:
         action = self._actions[index]
         return replaced(action, kind=Kind.SETS, need=None)
-
-    # ---- which changes each action needs
-
-    def _dependencies(self) -> list[frozenset[int]]:
-        if self._stepped:
-            return [self._contributors(action) for action in self._actions]
-        changes = [index for index, action in enumerate(self._actions) if action.kind in CHANGES]
-        known = sorted(
-            (self._actions[index].operation.returned, self._actions[index].operation.invoked)
-            for index in changes
-            if self._actions[index].known
-        )
-        latest = []
-        newest = -1
-        for _, invoked in known:
-            newest = max(newest, invoked)
-            latest.append(newest)
-        ends = [end for end, _ in known]
-        self._done = self._latest_effects()
-        return [self._makers(action, changes, ends, latest) for action in self._actions]
-
-    def _makers(
-        self, observer: Action, changes: Sequence[int], ends: Sequence[int], latest: Sequence[int]
-    ) -> frozenset[int]:
-        """Return the changes that may have produced the state that ``observer`` found.
-
-        If all of them were overwritten before ``observer`` began, return the last one, so that the explanation shows
-        the stale value. An observer may instead require any state except a certain one, as a failed cas does. If no
-        change fits then, return the last change to that excluded state.
-        """
-        if observer.kind is Kind.SETS:
-            return frozenset()
-        before = bisect_left(ends, observer.operation.invoked)
-        overwritten = latest[before - 1] if before else -1
-        wanted = observer.kind in (Kind.SEES, Kind.SWAPS)
-        possible = [
-            index
-            for index in changes
-            if self._actions[index] is not observer
-            and (self._actions[index].gives == observer.need) is wanted
-            and self._actions[index].operation.invoked < observer.operation.returned
-        ]
-        found = [index for index in possible if self._done[index] >= overwritten]
-        if found:
-            return frozenset(found)
-        if not wanted:
-            possible = [
-                index
-                for index in changes
-                if self._actions[index].gives == observer.need
-                and self._actions[index].operation.returned < observer.operation.invoked
-            ]
-        return frozenset(sorted(possible, key=lambda index: self._actions[index].operation.returned)[-1:])
-
-    def _latest_effects(self) -> list[int]:
-        """Return for each action the position in the history by which it must have taken effect, if it did at all.
-
-        That is its own return. If no other action produces its value, it is the first return of an action that found
-        the value, if that is earlier.
-        """
-        seen: dict[object, int] = {}
-        for action in self._actions:
-            if action.kind is Kind.SEES or (action.kind is Kind.SWAPS and action.known):
-                seen[action.need] = min(seen.get(action.need, NEVER), action.operation.returned)
-        makers = Counter(action.gives for action in self._actions if action.kind in CHANGES)
-        return [
-            min(action.operation.returned, seen.get(action.gives, NEVER))
-            if action.kind in CHANGES and makers[action.gives] == 1 and action.gives != self._model.initial
-            else action.operation.returned
-            for action in self._actions
-        ]
-
-    def _contributors(self, observer: Action) -> frozenset[int]:
-        """Return the steps and overwrites that may be part of the state that ``observer`` saw."""
-        if observer.kind is not Kind.SEES:
-            return frozenset()
-        return frozenset(
-            index
-            for index, action in enumerate(self._actions)
-            if action.kind is not Kind.SEES
-            and action.operation.invoked < observer.operation.returned
-            and self._is_part_of(action, observer.need)
-        )
-
-    def _is_part_of(self, action: Action, state: object) -> bool:
-        if isinstance(state, str):
-            return state.startswith(action.gives) if action.kind is Kind.SETS else action.gives in state
-        if isinstance(state, tuple | frozenset):
-            return action.gives in state
-        return True  # The state is a counter, whose value does not show which increments it contains.
