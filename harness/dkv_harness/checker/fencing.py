@@ -20,7 +20,19 @@ from dkv_harness.checker.orders import Move, Orders
 from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.history.operations import HistoryError, Operation
 
-DID = {"acquire": "acquired the lock", "renew": "renewed the lock", "release": "released the lock", "write": "wrote"}
+PAST_TENSE = {
+    "acquire": "acquired the lock",
+    "renew": "renewed the lock",
+    "release": "released the lock",
+    "write": "wrote",
+}
+MEANING_OF_OUTDATED = {
+    "acquire": "tokens went back",
+    "renew": "the lock had two holders",
+    "release": "the lock had two holders",
+    "write": "a former holder was not fenced off",
+}
+"""What it means if an operation succeeds with an outdated token."""
 
 
 class _State(NamedTuple):
@@ -34,49 +46,84 @@ class _State(NamedTuple):
 class FencedLock(Machine):
     """Judges the history of one lock. An operation that names no token uses the last one that its process got."""
 
-    NAMES = tuple(DID)
+    NAMES = tuple(PAST_TENSE)
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
         super().__init__(model, operations)
         self._tokens: dict[Operation, int] = {}
-        own: dict[int, int] = {}
+        """The token of each answered operation, in the order of invocation."""
+        self._acquires: dict[int, Operation] = {}
+        """The first acquire that returned each token."""
+        last_token_of: dict[int, int] = {}
         for operation in (each for each in self.operations if each.known):
             if operation.f == "acquire":
-                token = own[operation.process] = operation.result
+                token = last_token_of[operation.process] = operation.result
             else:
-                token = own.get(operation.process) if operation.value is None else operation.value
+                token = last_token_of.get(operation.process) if operation.value is None else operation.value
             if type(token) is not int or token < 0:
                 raise HistoryError(
                     f"event {operation.returned + 1}: this {operation.f} has {shown(token)} for its fencing token, "
                     "which must be a whole number from 0 up. For a lock without tokens, use --model mutex"
                 )
             self._tokens[operation] = token
+            if operation.f == "acquire":
+                self._acquires.setdefault(token, operation)
 
     def flaw(self) -> Finding | None:
-        grants = dict[int, Operation]()
-        highest = dict[str, Operation]()
-        coming = sorted(self._tokens, key=lambda each: -each.returned)
+        """Return the violation of the first operation with a duplicate or outdated token, or else an unknown token."""
+        for operation, highest in self._with_highest_before():
+            if finding := self._duplicate_token(operation) or self._outdated_token(operation, highest):
+                return finding
+        return self._unknown_token()
+
+    def _with_highest_before(self) -> Iterator[tuple[Operation, Operation | None]]:
+        """Yield each operation, with the one whose token it must not fall below.
+
+        That is the acquire with the highest token among those that ended before the operation began. For a write it is
+        such a write, because the resource knows only the tokens of writes.
+        """
+        unfinished = sorted(self._tokens, key=lambda each: -each.returned)
+        highest: dict[str, Operation] = {}
+        for operation in self._tokens:
+            while unfinished[-1].returned < operation.invoked:
+                finished = unfinished.pop()
+                if finished.f not in highest or self._tokens[finished] > self._tokens[highest[finished.f]]:
+                    highest[finished.f] = finished
+            yield operation, highest.get("write" if operation.f == "write" else "acquire")
+
+    def _duplicate_token(self, operation: Operation) -> Finding | None:
+        """Find an acquire that got the same token as an earlier one."""
+        if operation.f != "acquire":
+            return None
+        token = self._tokens[operation]
+        first = self._acquires[token]
+        if first is operation:
+            return None
+        return Finding(f"{answerer(first)} and {answerer(operation)} both got token {token}", [first, operation])
+
+    def _outdated_token(self, operation: Operation, highest: Operation | None) -> Finding | None:
+        """Find an operation that succeeded although ``highest`` had already succeeded with a higher token."""
+        token = self._tokens[operation]
+        if highest is None or self._tokens[highest] <= token:
+            return None
+        acquire = self._acquires.get(token, operation)
+        if acquire.invoked > operation.invoked:  # A later acquire explains nothing.
+            acquire = operation
+        return Finding(
+            f"{self._in_words(operation)}, although {self._in_words(highest)} {interval(highest, operation)}before "
+            f"that began: {MEANING_OF_OUTDATED[operation.f]}",
+            [acquire, highest, operation],
+        )
+
+    def _unknown_token(self) -> Finding | None:
+        """Find an operation with a token that no acquire returned."""
         for operation, token in self._tokens.items():
-            while coming[-1].returned < operation.invoked:
-                done = coming.pop()
-                highest[done.f] = max(highest.get(done.f, done), done, key=self._tokens.__getitem__)
-            if operation.f == "acquire" and (twin := grants.setdefault(token, operation)) is not operation:
-                return Finding(f"{answerer(twin)} and {answerer(operation)} both got token {token}", [twin, operation])
-            rival = highest.get("write" if operation.f == "write" else "acquire")
-            if rival is not None and self._tokens[rival] > token:
-                what = {"acquire": "tokens went back", "write": "a former holder was not fenced off"}
-                return Finding(
-                    f"{self._did(operation)}, although {self._did(rival)} {interval(rival, operation)}before that "
-                    f"began: {what.get(operation.f, 'the lock had two holders')}",
-                    [grants.get(token, operation), rival, operation],
-                )
-        for operation, token in self._tokens.items():
-            if token not in grants:
-                return Finding(f"{self._did(operation)}, which nobody was given", [operation])
+            if token not in self._acquires:
+                return Finding(f"{self._in_words(operation)}, which nobody was given", [operation])
         return None
 
-    def _did(self, operation: Operation) -> str:
-        return f"{answerer(operation)} {DID[operation.f]} with token {self._tokens[operation]}"
+    def _in_words(self, operation: Operation) -> str:
+        return f"{answerer(operation)} {PAST_TENSE[operation.f]} with token {self._tokens[operation]}"
 
     def search(self) -> Orders:
         return Orders(_State(), [Move.of(each, partial(_step, each.f, token)) for each, token in self._tokens.items()])
@@ -88,6 +135,7 @@ class FencedLock(Machine):
 
 
 def _step(f: str, token: int, state: _State) -> Iterator[_State]:
+    """Yield the state after the operation ``f`` with this token, or nothing if it cannot succeed in ``state``."""
     if f == "acquire":
         if token > state.granted:
             yield state._replace(granted=token, held=True)
