@@ -39,11 +39,11 @@ def last_served_s(events: Iterable[Event], node: str | None, keys: Iterable[str]
 
 
 class Onsets:
-    """Remembers from the polls when each node last applied an entry, and when its voters were last plausible."""
+    """Remembers from the polls when each node last applied an entry, and when its voters were last right."""
 
     def __init__(self) -> None:
         self._furthest: dict[str, NodeSample] = {}
-        self.plausible_voters_s: dict[tuple[int, str], float] = {}
+        self.voters_last_right_s: dict[tuple[int, str], float] = {}
         """By group and node: when it last named its leader's voters, or its log was too short to have them."""
         self._voters: dict[int, tuple[set[str], int]] = {}
         """By group: the leader's voters, and its last index when it was first seen with them."""
@@ -62,7 +62,7 @@ class Onsets:
             voters, since_index = self._voters[group]
             for node, its in replicas.items():
                 if set(its.voters) == voters or its.last < since_index:
-                    self.plausible_voters_s[group, node] = samples[0].time_s
+                    self.voters_last_right_s[group, node] = samples[0].time_s
 
     def stalled_s(self, nodes: Iterable[str]) -> float:
         """Return when the first of these nodes stopped applying new entries."""

@@ -1,9 +1,12 @@
-"""The check "equal voters": nodes that have applied their whole log, to the same index, name the same voters. No I/O.
+"""The check "equal voters": nodes that have applied the same whole log must list the same voters. No I/O.
 
-The digests do not cover the voters, and a node with wrong ones serves correctly until it counts a majority.
+The digests of the state do not cover the voters. A node with a wrong list serves correctly until it counts a majority,
+so no other check would notice.
 
-A configuration counts as soon as it is in a log (Raft §6), so nodes with uncommitted entries may rightly differ. So may
-new replicas, whose logs are empty. Each node is therefore compared with its group's leader, whose log never is.
+Correct nodes may differ in two cases, which are left out:
+
+- A configuration takes effect as soon as it is in a log (Raft §6), so a node with uncommitted entries may be ahead.
+- A new replica has an empty log. So each node is compared with its group's leader, whose log is never empty.
 """
 
 from __future__ import annotations
@@ -20,39 +23,56 @@ from dkv_harness.runtime.node_names import by_number
 
 NAME = "equal voters"
 
+Replicas = dict[str, NodeSample | ReplicaSample]
+"""The replicas of one group, by the name of their node."""
+
 
 def equal_voters(samples: Sequence[NodeSample], onsets: Onsets) -> list[Check]:
-    """Check one poll of the healed cluster. A system that reports no voters gets no check."""
+    """Check one poll of the healed cluster. A system that reports no voters gets no check.
+
+    ``onsets`` knows from earlier polls when a node's voters were last right. That becomes the time of a violation, so
+    that the report shows the events around its cause.
+    """
     if not any(sample.voters for sample in samples):
         return []
     compared = 0
     for group, replicas in by_group(samples).items():
-        for leader, node in _comparable(replicas):
+        for leader, follower in _pairs_with_same_log(replicas):
             compared += 1
-            if _voters(replicas[node]) == _voters(replicas[leader]):
-                continue
-            sentence = (
-                f"at index {replicas[node].last} {node} names the voters {_voters(replicas[node])}, "
-                f"but the leader {leader} names {_voters(replicas[leader])}"
-            )
-            if group != HOME:
-                sentence = f"in group {group}, {sentence}"
-            check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence)
-            return [dated(check, onsets.plausible_voters_s.get((group, node), 0.0))]
+            if _voters(replicas[follower]) != _voters(replicas[leader]):
+                violation = _violation(group, replicas, leader, follower)
+                last_right_s = onsets.voters_last_right_s.get((group, follower), 0.0)
+                return [dated(violation, onset_s=last_right_s)]
     if not compared:
         return [not_applicable(NAME, "no follower had applied the same log as its leader")]
     return [Check(name=NAME, validity=Validity.VALID, detail={"followers": compared})]
 
 
-def _comparable(replicas: dict[str, NodeSample | ReplicaSample]) -> Iterator[tuple[str, str]]:
-    """Yield each pair of a leader and another node that have applied the same whole log.
+def _pairs_with_same_log(replicas: Replicas) -> Iterator[tuple[str, str]]:
+    """Yield the names of each leader and each other node that have applied their whole logs, to the same index."""
+    caught_up = {node: replica for node, replica in replicas.items() if _has_applied_whole_log(replica)}
+    for leader, follower in permutations(caught_up, 2):
+        if caught_up[leader].role == "leader" and caught_up[leader].last == caught_up[follower].last:
+            yield leader, follower
 
-    ``applied`` alone does not show that: it comes with the digest, from another request than the voters and ``commit``.
+
+def _has_applied_whole_log(replica: NodeSample | ReplicaSample) -> bool:
+    """Whether the log has entries, and all are committed and applied.
+
+    ``applied`` alone does not show that. It comes from the request for the digest, whereas the voters, ``last`` and
+    ``commit`` come from the request for the status.
     """
-    complete = {node: its for node, its in replicas.items() if 0 < its.last == its.commit <= its.applied}
-    for leader, node in permutations(complete, 2):
-        if complete[leader].role == "leader" and complete[leader].last == complete[node].last:
-            yield leader, node
+    return 0 < replica.last == replica.commit <= replica.applied
+
+
+def _violation(group: int, replicas: Replicas, leader: str, follower: str) -> Check:
+    sentence = (
+        f"at index {replicas[follower].last} {follower} names the voters {_voters(replicas[follower])}, "
+        f"but the leader {leader} names {_voters(replicas[leader])}"
+    )
+    if group != HOME:
+        sentence = f"in group {group}, {sentence}"
+    return Check(name=NAME, validity=Validity.INVALID, sentence=sentence)
 
 
 def _voters(replica: NodeSample | ReplicaSample) -> str:
