@@ -112,7 +112,7 @@ class EventDriver:
                 self._finish([future for future, earlier in self._running.items() if not overtakes(event, earlier)])
             if not self._sleep_until(due_s - LEAD_S):
                 return
-            self._running[threads.submit(self._carry_out, number, due_s, before)] = event
+            self._running[threads.submit(self._run_event, number, due_s, before)] = event
             before = window
             length_s = self._healed_s if event.ends_a_fault else self._window_s
         self._settle(before, length_s)
@@ -120,7 +120,7 @@ class EventDriver:
             before.to_s = CLOCK.now_s()
             self._sleep_until(before.to_s + TAIL_S)
 
-    def _carry_out(self, number: int, due_s: float, before: EventWindow) -> None:
+    def _run_event(self, number: int, due_s: float, before: EventWindow) -> None:
         """Run an event's command at ``due_s``, closing the window ``before`` and opening the event's.
 
         A fault lasts until the command that ends it has finished, so the requests until then stay in the fault's

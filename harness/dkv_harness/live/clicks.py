@@ -92,7 +92,7 @@ class Clicks:
 
         try:
             await show("")
-            result = await _carry_out(self._run_dir, command, show)
+            result = await _run_command(self._run_dir, command, show)
             self._finished = (msgspec.structs.replace(began, result=result),)
         finally:
             del self._running[task]
@@ -100,7 +100,7 @@ class Clicks:
         return result
 
 
-async def _carry_out(run_dir: RunDir, command: Command, show: Callable[[str], Awaitable[None]]) -> Result:
+async def _run_command(run_dir: RunDir, command: Command, show: Callable[[str], Awaitable[None]]) -> Result:
     words = [*module_command("dkv_harness"), "--dir", str(run_dir.path), "-o", "json", command.verb, *command.nodes]
     if command.group is not None:
         words += ["--group", str(command.group)]
