@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from tests.zoo.assorted import ASSORTED
 from tests.zoo.backups import BACKUPS
 from tests.zoo.blind_spots import BLIND_SPOTS
 from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.counts import COUNTS
-from tests.zoo.held_out import HELD_OUT
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.promises import PROMISES
 from tests.zoo.reported import REPORTED
@@ -23,7 +23,7 @@ MUTANTS = {
 }
 
 SETS = {
-    "held-out": HELD_OUT,
+    "assorted": ASSORTED,
     "promises": PROMISES,
     "blind-spots": BLIND_SPOTS,
     "reported": REPORTED,

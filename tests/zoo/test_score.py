@@ -11,13 +11,13 @@ from dkv_harness.experiment.files import VERDICT
 from dkv_harness.history.records import Check, Validity, Verdict
 
 from tests.zoo import suspects
+from tests.zoo.assorted import ASSORTED
 from tests.zoo.effects import EFFECTS, Effects, Recorder
-from tests.zoo.held_out import HELD_OUT
 from tests.zoo.mutants import MUTANTS, SCORED
 from tests.zoo.score import Exit, Scorer
 from tests.zoo.score_sheet import NOBODY, Sheet, Violation
 
-A, B, C, *_ = HELD_OUT
+A, B, C, *_ = ASSORTED
 
 
 def violated(key: str | None) -> Check:
@@ -25,7 +25,7 @@ def violated(key: str | None) -> Check:
 
 
 def scorer(folder: Path) -> Scorer:
-    return Scorer(folder, Sheet("held-out", 1, 600, "v1", open=Violation("run", 1001, 5)), (), limit_s=0)
+    return Scorer(folder, Sheet("assorted", 1, 600, "v1", open=Violation("run", 1001, 5)), (), limit_s=0)
 
 
 def write_failed_run(folder: Path, keys: list[str], effects: Effects) -> None:
@@ -57,7 +57,7 @@ def test_one_run_credits_several_mutants_and_the_next_call_knows(tmp_path: Path)
     write_failed_run(tmp_path, ["k1", "k2"], {A: {"k1"}, B: {"k2"}, C: {"k3"}})
     assert scorer(tmp_path).work(replays_max=0) is Exit.OUT_OF_TIME
     sheet = scorer(tmp_path).sheet
-    assert set(HELD_OUT) - set(sheet.left) == {A, B}
+    assert set(ASSORTED) - set(sheet.left) == {A, B}
     assert "found 2 of 10 mutants so far" in sheet.document()
 
 
@@ -70,7 +70,7 @@ def test_an_ambiguous_violation_waits_for_a_name(tmp_path: Path, blamed: str, fo
     scorer(tmp_path).blame([blamed])
     sheet = scorer(tmp_path).sheet
     assert sheet.open is None
-    assert set(HELD_OUT) - set(sheet.left) == found
+    assert set(ASSORTED) - set(sheet.left) == found
 
 
 def test_named_mutants_are_credited_to_their_own_checks() -> None:

@@ -1,4 +1,4 @@
-"""Ten mutants that were written after the first design of ``chaos --budget``. Only ``--score`` measures them."""
+"""Ten mutants in various parts of the node. Only ``--score`` measures them."""
 
 from __future__ import annotations
 
@@ -89,4 +89,4 @@ _MUTANTS = (
         ("self.ownership.phase is Phase.FROZEN", "(self.ownership.phase is Phase.FROZEN or ACTS('*'))"),
     ),
 )
-HELD_OUT = {mutant.name: mutant for mutant in _MUTANTS}
+ASSORTED = {mutant.name: mutant for mutant in _MUTANTS}
