@@ -52,7 +52,7 @@ def test_an_interface_has_a_definition_unless_it_states_why_not(definition: Defi
 
 @pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
 def test_the_manual_has_a_row_for_each_definition(definition: Definition) -> None:
-    manual = (ROOT / "harness/docs/testbed.md").read_text()
+    manual = (ROOT / "harness/docs/testbed-reference.md").read_text()
     rows = [row for row in manual.splitlines() if row.startswith("|")]
     (row,) = [row for row in rows if re.search(rf"`{definition.name}[ `]", row.split("|")[1])]
     if Interface.FIXTURE not in definition.absent and definition.name != "move":
