@@ -13,6 +13,7 @@ from locust import FastHttpUser, constant, task
 
 class JsonUser(FastHttpUser):
     only_by_name_or_file = "kv_json.py"
+    needs_dkv = True
     wait_time = constant(0.02)
     path = "/"
 

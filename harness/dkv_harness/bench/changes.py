@@ -29,6 +29,8 @@ class Change(StrEnum):
     FEW = "too few rounds"
     RARE = "too few requests"
     REDEFINED = "not judged"
+    SHOWN = "for information"
+    """Of a quantity that is never judged, so that it leaves no comparison undecided."""
 
 
 TOO_NOISY = (Change.NOISY, Change.MAYBE_WORSE)

@@ -28,7 +28,7 @@ from dkv_harness.bench.changes import DEFAULTS, MATTERS, TOO_NOISY, Change, Thre
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.whole_runs import Failures, Measure, Side
-from dkv_harness.results import record, statistics, wording
+from dkv_harness.results import causes, record, stalls_by_name, statistics, wording
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -71,6 +71,8 @@ CLOSE_RECOVERY_DEFINITIONS = {3, 4}
 """Those of 0.15 and 0.16. Their recoveries cannot be judged, but a baseline of 0.15 stays valid for all else."""
 QUIET_MARGIN_MS = 10.0
 """The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
+USAGE = {"cpu": ("% CPU", 100), "memory_bytes": ("MiB", 2**-20)}
+"""What a load test's busiest node used: the field of its profile, the unit, and the factor to that unit."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
 
@@ -126,6 +128,10 @@ class Comparison:
 
 def compare(a: Recording, b: Recording, rng: Random, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare all cells, figures and events that both runs have."""
+    systems_a = _systems(a)
+    systems_b = _systems(b)
+    if len(systems_a) == len(systems_b) == 1 and systems_a != systems_b:
+        return _side_by_side(a, b, rng, thresholds)
     mismatch = _mismatch(a, b)
     events = [_with_warnings(row, Affects.EVENTS, a, b) for row in _events(a, b)]
     rows = [
@@ -136,7 +142,64 @@ def compare(a: Recording, b: Recording, rng: Random, thresholds: Thresholds = DE
     ]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
     found = _concluded(a, b, rows, mismatch)
+    found = replace(found, rows=(*found.rows, *_usage(a, b)))
     return replace(found, warnings=(*found.warnings, *_unmatched(a, b))) if not mismatch else found
+
+
+def _systems(run: Recording) -> set[str]:
+    return {each.system for part in (run.samples, run.figures, run.events) for each in part}
+
+
+def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) -> Comparison:
+    """Pair the results of two runs of one system each. Neither is a regression of the other, so none is judged."""
+    (first,) = _systems(a)
+    (second,) = _systems(b)
+    as_first = replace(
+        b,
+        samples=tuple(msgspec.structs.replace(each, system=first) for each in b.samples),
+        figures=tuple(msgspec.structs.replace(each, system=first) for each in b.figures),
+        events=tuple(msgspec.structs.replace(each, system=first) for each in b.events),
+    )
+    paired = compare(a, as_first, rng, thresholds).rows
+    both = f"{first} → {second}"
+    rows = [replace(row, system=both, verdict=Change.REDEFINED) for row in (*paired, *_stalls_by_name(a, b))]
+    warnings = [*_of_run("A", a), *_of_run("B", b)]
+    if differ := _differences(_comparable_settings(a), _comparable_settings(b)):
+        warnings.insert(0, f"Different settings: {differ}.")
+    return Comparison(a, b, tuple(rows), tuple(warnings), f"A measured {first} and B {second}, so nothing is judged")
+
+
+def _comparable_settings(run: Recording) -> dict[str, str]:
+    """Return the settings of a run's load, without its client, which each system has of its own."""
+    definition = {name: text for name, text in run.manifest.get("definition", {}).items() if name != "client"}
+    return _settings(run) | definition
+
+
+def _stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """Yield the stall of each request name in each event that two load tests have at the same place."""
+    if not (a.results and b.results):
+        return
+    for number, (before, after) in enumerate(zip(a.results[0].events, b.results[0].events, strict=False), 1):
+        stalls_ms = before.stalls_by_name_ms, after.stalls_by_name_ms
+        for name in stalls_by_name.shown_names(stalls_ms) if before.command == after.command else ():
+            if name in before.stalls_ms and name in after.stalls_ms:
+                what = f"{EVENT}{number}, {before.command}: {name}"
+                values = stalls_ms[0][name], stalls_ms[1][name]
+                yield ComparedRow(what, "", "ms stall", *values, NO_INTERVAL, "", None, None, Change.SHOWN, name=name)
+
+
+def _usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """Yield what the busiest node of two load tests used. Two searches end at different rates, so they have no rows."""
+    for quantity, (unit, factor) in USAGE.items():
+        found = [
+            [causes.highest(result.profile.nodes, quantity) for result in run.results if not result.limit]
+            for run in (a, b)
+        ]
+        before, after = ([factor * each[0] for each in of_run if each] for of_run in found)
+        if before and after:
+            values = spread(before).median, spread(after).median
+            system = min(_systems(a), default=OURS)
+            yield ComparedRow("busiest node", system, unit, *values, NO_INTERVAL, "", None, None, Change.SHOWN)
 
 
 def of_limits(a: Recording, b: Recording, thresholds: Thresholds = DEFAULTS) -> Comparison:
@@ -682,19 +745,25 @@ def text(comparison: Comparison) -> str:
     """Format the comparison for a terminal: the overall result, then the warnings, then the table."""
     slower = [row for row in comparison.rows if row.is_regression]
     faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
-    ours = sum(row.system in OUR_SYSTEMS for row in comparison.rows)
+    results = [row for row in comparison.rows if row.verdict is not Change.SHOWN]
+    ours = sum(row.system in OUR_SYSTEMS for row in results)
     answer = f"{OURS}: slower in {len(slower)}, faster in {len(faster)} of {ours} that both runs have"
     if slight := sum(row.system in OUR_SYSTEMS and row.verdict is Change.SLIGHTLY_SLOWER for row in comparison.rows):
         answer += f"; slower within the tolerance in {slight}"
     if noisy := sum(row.system in OUR_SYSTEMS and row.verdict in TOO_NOISY for row in comparison.rows):
         answer += f"; too noisy to tell in {noisy}"
-    if all(row.verdict is Change.REDEFINED for row in comparison.rows):
+    is_unjudged = all(row.verdict is Change.REDEFINED for row in results)
+    if is_unjudged:
         answer = f"{OURS}: {counted(ours, 'result')} shown, and none judged"
+    if not ours:
+        answer = f"no result of {OURS} is in both runs"
+    if not ours and results and is_unjudged:
+        answer = f"{counted(len(results), 'result')} shown side by side"
     lines = [
         f"A: {comparison.a.name}",
         f"B: {comparison.b.name}",
         "",
-        answer if ours else f"no result of {OURS} is in both runs",
+        answer,
     ]
     lines += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
     lines += [f"note: {warning}" for warning in comparison.warnings]

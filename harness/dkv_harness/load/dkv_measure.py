@@ -10,8 +10,13 @@ import argparse
 import json
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+from locust import User
+from locust.argument_parser import parse_locustfile_paths
+
+from dkv_harness.load.pacing import choices
 from dkv_harness.load.run import events, install
 
 DESCRIBE = "--dkv-describe"
@@ -25,7 +30,18 @@ class _Unset(argparse.Action):
             setattr(namespace, name, parser.get_default(name))
 
 
-def _describe(parser: Any, words: list[str], path: Path) -> None:
+def _is_for_fleet(options: Any, locustfiles: str) -> bool:
+    """Whether the test would run a ``FleetUser`` and no ``KvUser``. Locust has imported the files by now."""
+    paths = parse_locustfile_paths([file.strip() for file in locustfiles.split(",")])
+    modules = filter(None, (sys.modules.get(Path(path).stem) for path in paths))
+    found = [each for module in modules for each in vars(module).values() if isinstance(each, type)]
+    users = [user for user in found if issubclass(user, User) and not user.abstract]
+    test = SimpleNamespace(user_classes=[user for user in users if user.__name__ in options.user_classes] or users)
+    choices.drop_unnamed_users(test, argparse.Namespace(**vars(options) | {"locustfile": locustfiles}))
+    return any(map(choices.is_fleet, test.user_classes)) and not any(map(choices.is_ours, test.user_classes))
+
+
+def _describe(parser: Any, words: list[str], path: Path, locustfiles: str) -> None:
     """Write the options that ``words`` set, those that files and variables set, and the words that mean nothing."""
     options, unknown = parser.parse_known_args(words)
 
@@ -36,14 +52,15 @@ def _describe(parser: Any, words: list[str], path: Path) -> None:
 
     typed = given(argparse.ArgumentParser.parse_known_args)
     configured = {name: value for name, value in given(type(parser).parse_known_args).items() if name not in typed}
-    path.write_text(json.dumps({"typed": typed, "configured": configured, "unknown": unknown}, default=str))
+    settings = {"typed": typed, "configured": configured, "unknown": unknown}
+    path.write_text(json.dumps(settings | {"is_for_fleet": _is_for_fleet(options, locustfiles)}, default=str))
 
 
 def _extend(parser: Any) -> None:
     parser.add_argument("--dkv-unset", action=_Unset, help=argparse.SUPPRESS, include_in_web_ui=False)
-    if DESCRIBE in sys.argv:  # The user's words stand before it.
+    if DESCRIBE in sys.argv:  # The user's words stand before it, and the locustfiles at the end.
         place = sys.argv.index(DESCRIBE)
-        _describe(parser, sys.argv[1:place], Path(sys.argv[place + 1]))
+        _describe(parser, sys.argv[1:place], Path(sys.argv[place + 1]), sys.argv[-1])
         sys.exit(0)
 
 

@@ -9,10 +9,21 @@ with another module's.
 from typing import Any
 
 from dkv_harness.load.run import install
+from dkv_harness.load.users.instance_user import InstanceUser
 from dkv_harness.load.users.user import KvUser
 from dkv_harness.load.users.watching_user import WatchingUser
 
-__all__ = ["KvUser", "MixedUser", "ReadHeavyUser", "WatchUser", "WatchingUser", "WideUser", "WriteHeavyUser", "install"]
+__all__ = [
+    "FleetUser",
+    "KvUser",
+    "MixedUser",
+    "ReadHeavyUser",
+    "WatchUser",
+    "WatchingUser",
+    "WideUser",
+    "WriteHeavyUser",
+    "install",
+]
 
 install()
 
@@ -56,3 +67,9 @@ class WatchUser(WatchingUser):
 
     only_by_name_or_file = "kv_watch.py"
     tasks = [WatchingUser.watch]  # noqa: RUF012 - Locust's own attribute
+
+
+class FleetUser(InstanceUser):
+    """One instance of a fleet that registers, watches flags and elects a leader. It runs only if named."""
+
+    only_by_name_or_file = "kv_fleet.py"

@@ -51,6 +51,7 @@ def measure(
     specs = [variant.spec for variant in variants]
     locust = LocustWords(words, runs.settings(words), variants)
     curve.terms = locust.terms
+    curve.is_of_fleet = locust.is_for_fleet
     out.mkdir(parents=True, exist_ok=True)
     facts = _facts(curve, fixed, locust.keys)
     for notice in locust.notices():
@@ -60,7 +61,7 @@ def measure(
         curve.warnings.append(warning.removeprefix("WARNING: "))
     curve.cpu_to_try = cores.cpu_to_try(specs, _cores())
     workers = cores.workers(specs, _cores()) if locust.allows_workers else 0
-    finds_limits = finds_limits and not variants[0].sets_pace
+    finds_limits = finds_limits and not variants[0].sets_pace and not locust.is_for_fleet
     try:
         signals.run(Series(curve, locust, out, rounds=rounds, finds_limits=finds_limits, workers=workers).run())
     except KeyboardInterrupt:

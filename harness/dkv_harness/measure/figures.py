@@ -11,9 +11,9 @@ from typing import NamedTuple
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.measure.factors import RATE_FLAG, Variant
 from dkv_harness.measure.files import SEARCH
-from dkv_harness.results import record, statistics
+from dkv_harness.results import causes, record, stalls_by_name, statistics
 from dkv_harness.results.causes import Diagnosis
-from dkv_harness.results.record import Affects, EventResult, Limit, Result
+from dkv_harness.results.record import Affects, EventResult, Limit, Requests, Result
 from dkv_harness.results.statistics import Spread
 
 COMMON_SHARE = 0.5
@@ -27,6 +27,14 @@ class Column(NamedTuple):
     heading: str
     kind: Affects | None
     of: Callable[[Result], float | None]
+
+
+def _of_busiest_node(quantity: str, factor: float) -> Callable[[Result], float | None]:
+    def of(run: Result) -> float | None:
+        found = causes.highest(run.profile.nodes, quantity)
+        return None if found is None else factor * found[0]
+
+    return of
 
 
 OVERALL = {
@@ -48,7 +56,12 @@ COUNTS_BY_KIND = {
     "read_failed": Column("failed reads", None, lambda run: run.reads.failed),
     "write_failed": Column("failed writes", None, lambda run: run.writes.failed),
 }
-COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
+USAGE = {
+    "node_cpu_per_cent": Column("node CPU %", None, _of_busiest_node("cpu", 100)),
+    "node_memory_mib": Column("node MiB", None, _of_busiest_node("memory_bytes", 2**-20)),
+}
+"""The highest mean CPU of any node, and the highest peak of memory."""
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE
 """The quantities by their names in the CSV file."""
 OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms", "p99_ms": "p99 ms"}
 """The quantities of each event, with their headings."""
@@ -114,6 +127,15 @@ class Row:
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
 
+    def stall_spread(self, number: int, name: str) -> Spread | None:
+        """Return the stall of one request name in ``windows`` over the rounds."""
+        stalls_ms = [window.stalls_by_name_ms[name] for window in self.windows(number) if name in window.stalls_ms]
+        return statistics.spread(stalls_ms) if stalls_ms else None
+
+    def of_name(self, name: str) -> list[Requests]:
+        """Return each round's requests of one name."""
+        return [run.names[name] for run in self.rounds if name in run.names]
+
     def event_p99_ms(self, number: int) -> float:
         """Return the median of an event's p99 over the rounds, or 0."""
         values = self.event_spread(number, "p99_ms")
@@ -172,9 +194,12 @@ class Curve:
     is_complete: bool = False
     terms: Sequence[Term] = ()
     """The requirement that the user has given."""
+    is_of_fleet: bool = False
 
     def offered_per_s(self, row: Row) -> float | None:
         """Return the rate of a row's rounds, or None if its users keep their own pace."""
+        if self.is_of_fleet:  # Its rate is that of the writer, and each change makes a request for each instance.
+            return None
         return self.rate_per_s or row.variant.load_flags.get(RATE_FLAG)
 
     def ratio(self, row: Row, column: str) -> float | None:
@@ -196,6 +221,22 @@ class Curve:
         """The commands of the listed events, by their numbers."""
         listed = max((run.events for row in self.rows for run in row.rounds), key=len, default=())
         return {number: event.command for number, event in enumerate(listed, 1)}
+
+    @property
+    def names(self) -> list[str]:
+        """The most frequent request names, unless they are only those of dkv's key-value users."""
+        counts = Counter[str]()
+        for run in (run for row in self.rows for run in row.rounds):
+            counts.update({name: requests.succeeded + requests.failed for name, requests in run.names.items()})
+        if not stalls_by_name.are_worth_showing(counts):
+            return []
+        return sorted(name for name, _ in counts.most_common(stalls_by_name.NAMES_MAX))
+
+    @property
+    def stalled_names(self) -> list[str]:
+        """The request names whose stalls are shown for each event."""
+        windows = (window for row in self.rows for number in (QUIET, *self.events) for window in row.windows(number))
+        return stalls_by_name.shown_names(window.stalls_by_name_ms for window in windows)
 
     def worst_event(self, row: Row) -> int:
         """Return the number of the event with the highest p99 in a row. The curve must have events."""

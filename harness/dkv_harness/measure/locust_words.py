@@ -45,6 +45,8 @@ class Settings(msgspec.Struct, frozen=True):
     typed: dict[str, Any] = {}
     configured: dict[str, Any] = {}
     unknown: list[str] = []
+    is_for_fleet: bool = False
+    """Whether the users are a fleet. A rate is then its writer's, and the number of users is its size."""
 
 
 def locustfiles(words: Sequence[str]) -> str:
@@ -68,6 +70,7 @@ class LocustWords:
                 "locustfile (-f) needs it to reach your application"
             )
         self._words = list(words)
+        self.is_for_fleet = settings.is_for_fleet
         self._overridden = [name for name in settings.configured if name in (*decided, *ONLY_TYPED)]
         self._given = {name: value for name, value in settings.configured.items() if name not in self._overridden}
         self._given |= typed
@@ -94,7 +97,7 @@ class LocustWords:
         if ramp:
             raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")
         self._is_closed_loop = USERS_FLAG in variants[0].load_flags
-        if self._is_closed_loop:
+        if self._is_closed_loop and not self.is_for_fleet:
             self._check_closed_loop(options)
         self.step_s: float = options.dkv_step_time + 1
         self.round_s = self._round_s(options.dkv_event_time)
@@ -131,7 +134,7 @@ class LocustWords:
     @property
     def allows_workers(self) -> bool:
         """Whether ``measure`` may start workers. A user's own closed loop may rely on the globals of one process."""
-        is_own_closed_loop = self._is_closed_loop and "locustfile" in self._given
+        is_own_closed_loop = (self._is_closed_loop or self.is_for_fleet) and "locustfile" in self._given
         return not is_own_closed_loop and self._given.keys().isdisjoint(OF_WORKERS)
 
     def notices(self) -> Iterator[str]:
@@ -151,6 +154,8 @@ class LocustWords:
         words = self._common(variant, folder, *(["dkv_step_time"] if has_limit else []))
         if "run_time" in self._given or not self._plan.events:
             words.append(f"--run-time={self.round_s:.0f}s")
+        if self.is_for_fleet:
+            rate_per_s = self.rate_per_s
         if rate_per_s:
             words.append(f"{RATE_FLAG}={rate_per_s:g}")
         if users := variant.load_flags.get(USERS_FLAG):
@@ -165,7 +170,7 @@ class LocustWords:
         """Start all users at once, and let dkv's own send without pauses, so that their number is the concurrency."""
         if "spawn_rate" not in self._given:
             yield f"--spawn-rate={users}"
-        if "dkv_think_time" not in self._given and "locustfile" not in self._given:
+        if "dkv_think_time" not in self._given and "locustfile" not in self._given and not self.is_for_fleet:
             yield "--dkv-think-time=0"
 
     def _common(self, variant: Variant, folder: Path, *also_unset: str) -> list[str]:

@@ -29,8 +29,8 @@ def write_csv(out: Path, curve: Curve) -> None:
 def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
     """Write the page, and each of its plots as a file too. ``facts`` describe the set-up."""
     title = f"Throughput and latency by {' and '.join(curve.factors)}"
-    every_table = tables.overall(curve), tables.by_kind(curve), tables.by_event(curve)
-    grids = "".join(pages.grid(cells) for cells in every_table if cells)
+    kinds = tables.overall, tables.by_kind, tables.usage, tables.by_name, tables.by_event, tables.stalls_by_name
+    grids = "".join(pages.grid(cells) for kind in kinds if (cells := kind(curve)))
     (out / PLOTS).mkdir(exist_ok=True)
     overview = charts.overview(curve, title)
     parts = [

@@ -62,7 +62,7 @@ class Series:
     async def run(self) -> None:
         curve = self._curve
         self._announce()
-        sets_pace = curve.rows[0].variant.sets_pace
+        sets_pace = curve.rows[0].variant.sets_pace or curve.is_of_fleet
         try:
             if self._finds_limits:
                 await self._run_rounds(await self._find_limits())

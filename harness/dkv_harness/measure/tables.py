@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dkv_harness.measure import answers, merging
@@ -17,18 +17,20 @@ from dkv_harness.measure.figures import (
     QUIET,
     RATIOS,
     UNDISTURBED,
+    USAGE,
     Curve,
     Row,
 )
 from dkv_harness.measure.files import SEARCH
 from dkv_harness.results import wording
 from dkv_harness.results.causes import Limiter
-from dkv_harness.results.record import MARK, MARK_LEGEND
-from dkv_harness.results.statistics import Spread
+from dkv_harness.results.record import MARK, MARK_LEGEND, PERCENTILES
+from dkv_harness.results.statistics import Spread, spread
 from dkv_harness.runtime.terminal import table
 
 SHORT_OF_CPU = ("the machine", "the load generator")
 """The limits that a lower ``--cpu`` gets around."""
+NAME_PERCENTILES = ("p50", "p99", "max")
 
 
 def overall(curve: Curve) -> list[list[str]]:
@@ -65,8 +67,44 @@ def by_kind(curve: Curve) -> list[list[str]]:
     return _grid(curve, [_cells(curve, row, LATENCY_BY_KIND) | {"cause": _cause(row)} for row in curve.rows])
 
 
+def usage(curve: Curve) -> list[list[str]]:
+    """Return the table of what the busiest node used. It is empty if no node was seen."""
+    if not any(row.spread(column) for row in curve.rows for column in USAGE):
+        return []
+    return _grid(curve, [_cells(curve, row, USAGE) for row in curve.rows])
+
+
+def by_name(curve: Curve) -> list[list[str]]:
+    """Return the table of each request name's latency. It is empty for dkv's key-value users."""
+    lines = []
+    for name in curve.names:
+        for row in curve.rows:
+            labels = [value.label for value in row.variant.values]
+            latencies = [_time_cell(row, _percentile(row, name, each), "p99_ms") for each in NAME_PERCENTILES]
+            lines.append([name, *labels, *latencies, f"{sum(each.failed for each in row.of_name(name)):,}"])
+    return [["name", *curve.factors, *(f"{each} ms" for each in NAME_PERCENTILES), "failed"], *lines] if lines else []
+
+
+def _percentile(row: Row, name: str, percentile: str) -> Spread | None:
+    times_ms = [requests.percentile_ms(PERCENTILES[percentile]) for requests in row.of_name(name)]
+    known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
+    return spread(known_ms) if known_ms else None
+
+
 def by_event(curve: Curve) -> list[list[str]]:
     """Return the table of what each event cost, below the undisturbed results. It is empty without events."""
+    return _event_grid(curve, "event", OF_EVENTS, Row.event_spread)
+
+
+def stalls_by_name(curve: Curve) -> list[list[str]]:
+    """Return the table of each event's stall by request name. It is empty for dkv's key-value users."""
+    headings = {name: f"{name} ms" for name in curve.stalled_names}
+    return _event_grid(curve, "stall by name", headings, Row.stall_spread) if headings else []
+
+
+def _event_grid(
+    curve: Curve, corner: str, headings: Mapping[str, str], values_of: Callable[[Row, int, str], Spread | None]
+) -> list[list[str]]:
     titles = {number: f"{number} {command}" for number, command in curve.events.items()}
     if any(row.windows(QUIET) for row in curve.rows):
         titles = {QUIET: UNDISTURBED} | titles
@@ -74,16 +112,17 @@ def by_event(curve: Curve) -> list[list[str]]:
     for number, title in titles.items():
         for row in curve.rows:
             labels = [value.label for value in row.variant.values]
-            lines.append([title, *labels, *(_event_cell(row, number, column) for column in OF_EVENTS)])
-    return [["event", *curve.factors, *OF_EVENTS.values()], *lines] if lines else []
+            cells = [_time_cell(row, values_of(row, number, column), "stall_ms") for column in headings]
+            lines.append([title, *labels, *cells])
+    return [[corner, *curve.factors, *headings.values()], *lines] if lines else []
 
 
-def _event_cell(row: Row, number: int, column: str) -> str:
-    values = row.event_spread(number, column)
+def _time_cell(row: Row, values: Spread | None, marked_like: str) -> str:
+    """Format a time over the rounds. It gets a mark if the column ``marked_like`` has one."""
     if values is None:
         return wording.NOTHING
     text = wording.number(values.median) if values.count == 1 else wording.spread(values)
-    return text + (MARK if row.is_affected("stall_ms") else "")
+    return text + (MARK if row.is_affected(marked_like) else "")
 
 
 def _cause(row: Row) -> str:
@@ -119,9 +158,9 @@ def _cells(curve: Curve, row: Row, columns: Iterable[str]) -> dict[str, str]:
 def text(curve: Curve) -> str:
     """Return the tables with aligned columns, and all that is to be said about them."""
     lines = []
-    for cells in filter(None, (overall(curve), by_kind(curve))):
+    for cells in filter(None, (overall(curve), by_kind(curve), usage(curve))):
         lines += [*table(cells, 0), ""]
-    if cells := by_event(curve):
+    for cells in filter(None, (by_name(curve), by_event(curve), stalls_by_name(curve))):
         lines += [*table(cells, 1), ""]
     lines += remarks(curve)
     lines += [f"WARNING: {warning}" for warning in warnings(curve)]
@@ -139,6 +178,8 @@ def remarks(curve: Curve) -> Iterator[str]:
         yield f"{pace(curve)}: results are medians of the rounds, with any range in brackets; failed is a total."
     if curve.events:
         yield "The first two tables' latencies include the events. Undisturbed is between the warm-up and event 1."
+    if usage(curve):
+        yield "Node CPU is the highest mean of any node, in % of a core, and node MiB is the highest peak of memory."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
         yield "Ratios are to the first row."
     if required := requirement(curve):
@@ -225,7 +266,20 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             "stored_keys": row.stored_keys,
             **_event_ranges(curve, row),
             **_window_latencies(curve, row),
+            **_ranges(row, USAGE),
+            **_ranges_by_name(curve, row),
         }
+
+
+def _ranges_by_name(curve: Curve, row: Row) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    for name in curve.names:
+        for percentile in NAME_PERCENTILES:
+            fields |= _range(f"{percentile}_ms_of_{name}", _percentile(row, name, percentile))
+    for name in curve.stalled_names:
+        for number in curve.events:
+            fields |= _range(f"event_{number}_stall_ms_of_{name}", row.stall_spread(number, name))
+    return fields
 
 
 def _rounded(ratio: float | None) -> float | None:

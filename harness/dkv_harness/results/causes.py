@@ -105,6 +105,8 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     round_trip_ms: float | None = None
     """To the farthest of the peers that a majority needs."""
     loop_lag_ms: float | None = None
+    memory_bytes: int | None = None
+    """The peak of its resident memory, which is read about once per second."""
 
     @property
     def cpu_available(self) -> float:
@@ -351,6 +353,12 @@ def _load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None
     else:
         return None
     return Diagnosis(Limiter.LOAD_GENERATOR, sentence)
+
+
+def highest(nodes: Nodes, quantity: str) -> tuple[float, str] | None:
+    """Return the highest value of a field such as ``cpu`` with the name of its node, or None if it was never seen."""
+    values = {name: getattr(node, quantity) for name, node in nodes.items()}
+    return max(((value, name) for name, value in values.items() if value is not None), default=None)
 
 
 def busiest_node(nodes: Nodes) -> tuple[str, NodeProfile]:

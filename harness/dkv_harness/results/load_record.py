@@ -85,6 +85,12 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     is_testbed: bool = False
     nodes: int = 0
     active_faults: tuple[str, ...] = ()
+    fleets: dict[str, str] = {}
+    """The settings of each ``FleetUser`` class, by its name."""
+    instances: int = 0
+    """The most users of those classes that ran at once."""
+    changes_per_s: float = 0.0
+    """How often their writers changed a flag, together."""
 
 
 class LoadRecord(msgspec.Struct, frozen=True):

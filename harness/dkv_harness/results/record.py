@@ -64,6 +64,18 @@ class Caveat(msgspec.Struct, frozen=True):
     affects: tuple[Affects, ...] = ()
 
 
+class FailureMessage(msgspec.Struct, frozen=True):
+    """The text of the first failure with a name and a code. It is masked, and cut to length."""
+
+    name: str
+    code: str
+    text: str
+
+    def __str__(self) -> str:
+        code = "" if self.text.startswith(self.code) else f"{self.code}: "
+        return f"{self.name} first failed with {code}{self.text}"
+
+
 class SearchStep(msgspec.Struct, frozen=True):
     """One step of a search for the limit. ``missed`` is empty if the step met the requirement."""
 
@@ -100,6 +112,12 @@ class EventResult(msgspec.Struct, frozen=True):
     p99_ms: float | None = None
     terms: dict[str, TermResult] = {}
     """Each term of the requirement that could be measured within this window. They are no verdict."""
+    stalls_ms: dict[str, float | Literal["never"]] = {}
+    """The stall of each request name."""
+
+    @property
+    def stalls_by_name_ms(self) -> dict[str, float]:
+        return {name: math.inf if value == "never" else value for name, value in self.stalls_ms.items()}
 
     def time_ms(self, name: str) -> float | None:
         """Return one of the times as a number."""
@@ -143,6 +161,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The quiet window before the listed events, if there are any."""
     terms: dict[str, bool] = {}
     """Whether each term of the requirement held."""
+    failure_messages: tuple[FailureMessage, ...] = ()
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return all requests of the last step at this rate, or of the whole test if it was no search."""

@@ -1,13 +1,24 @@
 """The adapters of other stores. The names here are the public interface for your own: see harness/docs/systems.md."""
 
 from dkv_harness.interfaces import Ability, Change, Mismatch, NotApplied, Unknown, Version
-from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Role, Status, Transaction, Unsupported
+from dkv_harness.systems.adapter import (
+    Adapter,
+    Compacted,
+    Conflict,
+    Connection,
+    Node,
+    Role,
+    Status,
+    Transaction,
+    Unsupported,
+)
 from dkv_harness.systems.connections import HttpConnection, TcpConnection
 
 __all__ = [
     "Ability",
     "Adapter",
     "Change",
+    "Compacted",
     "Conflict",
     "Connection",
     "HttpConnection",

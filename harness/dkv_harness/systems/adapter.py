@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
 
 from dkv_harness.errors import AdapterCode, Refused
-from dkv_harness.interfaces import Ability, Change, NotApplied, Version
+from dkv_harness.interfaces import Ability, Change, NotApplied, Unknown, Version
 
 T = TypeVar("T")
 
@@ -92,6 +92,13 @@ class Unsupported(NotApplied):
 
     The start of a cluster fails at once if every node raises this for the first write.
     """
+
+
+class Compacted(Unknown):
+    """A watch cannot resume, because the system has discarded the changes after its revision."""
+
+    def __init__(self, code: str = "COMPACTED", node: str | None = None) -> None:
+        super().__init__(code, node)
 
 
 class Transaction(ABC, AdapterCode):
@@ -189,6 +196,33 @@ class Connection(ABC, AdapterCode):
         """
         raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
 
+    async def grant_lease(self, ttl_s: int) -> Any:
+        """Create a lease that lasts for at least ``ttl_s``, and return a handle that works at any node."""
+        raise self._lacks("grant_lease")
+
+    async def renew_lease(self, lease: Any) -> bool:
+        """Restart a lease's TTL. Returns False if it has expired."""
+        raise self._lacks("renew_lease")
+
+    async def revoke_lease(self, lease: Any) -> None:
+        """End a lease, with its keys and locks. It may have ended already."""
+        raise self._lacks("revoke_lease")
+
+    async def write_all(self, values: Mapping[str, str], lease: Any = None) -> int:
+        """Set these keys atomically, and return the revision. With a ``lease``, they are removed when that ends."""
+        raise self._lacks("write_all")
+
+    async def lock_with_lease(self, name: str, lease: Any) -> None:
+        """Acquire the lock ``name``, waiting if necessary. It is held until the lease ends."""
+        raise self._lacks("lock_with_lease")
+
+    async def revision(self) -> int:
+        """Return the present revision, after which a watch from now begins."""
+        raise self._lacks("revision")
+
+    def _lacks(self, method: str) -> NotImplementedError:
+        return NotImplementedError(f"{type(self).__name__} has no {method}: take lease out of `operations`")
+
     @abstractmethod
     def close(self) -> None:
         """Close the connection at once, even in the middle of an operation."""
@@ -205,7 +239,7 @@ class Adapter(ABC, AdapterCode):
     install_hint: ClassVar[str] = "install it"
     """Shown if the program is missing."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """The supported operations. Add "cas", "delete", "transaction", "watch" and "lock" if connections have them."""
+    """The supported operations. Add "cas", "delete", "transaction", "watch", "lock" and "lease" as far as they work."""
     nodes_max: ClassVar[int | None] = None
     """The most nodes that a cluster can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
@@ -248,6 +282,8 @@ class Adapter(ABC, AdapterCode):
     """What an acknowledged write survives, in words. Benchmarks record it with their figures."""
     linearizable_reads: ClassVar[bool] = True
     """Whether the system claims linearizable reads. Benchmarks compare only reads of the same consistency level."""
+    fleet_warning: ClassVar[str] = ""
+    """How this adapter puts the system at a disadvantage under ``FleetUser``, compared with the system's own client."""
 
     def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
@@ -291,6 +327,10 @@ class Adapter(ABC, AdapterCode):
 
     async def digest(self, node: Node) -> str | None:
         """Return a short digest of the node's own copy of the data. Once writes stop, all nodes' digests must agree."""
+        return None
+
+    async def watchers(self, node: Node) -> int | None:
+        """Return how many watches are open at a node, or None if it does not tell."""
         return None
 
     def crash(self, line: str) -> str | None:

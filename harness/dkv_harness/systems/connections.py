@@ -61,7 +61,7 @@ class HttpConnection(TcpConnection):
         self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None
     ) -> tuple[int, bytes]:
         """Send a request, and return the reply's status and body. Raises OSError unless a whole reply came."""
-        lines = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
+        lines = _lines_of(headers)
         head = f"{method} {path} HTTP/1.1\r\nHost: {self.address}\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         self.send(head.encode() + body)
         reader = ReplyReader(REPLY_BYTES_MAX)
@@ -72,7 +72,9 @@ class HttpConnection(TcpConnection):
             self.close()
         return reply.status, reply.body
 
-    async def json_lines(self, method: str, path: str, document: Any = None) -> AsyncGenerator[Any, None]:
+    async def json_lines(
+        self, method: str, path: str, document: Any = None, headers: dict[str, str] | None = None
+    ) -> AsyncGenerator[Any, None]:
         """Send a request, and yield one JSON document for each line of the streamed reply.
 
         The request uses HTTP/1.0, so that the reply is not chunked. The connection cannot be used afterwards. Raises
@@ -80,6 +82,7 @@ class HttpConnection(TcpConnection):
         """
         body = b"" if document is None else msgspec.json.encode(document)
         head = f"{method} {path} HTTP/1.0\r\nHost: {self.address}\r\nContent-Type: application/json\r\n"
+        head += _lines_of(headers)
         self.send(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         try:
             status_line = (await self.reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0]
@@ -103,3 +106,7 @@ class HttpConnection(TcpConnection):
             return status, msgspec.json.decode(reply) if reply else None
         except msgspec.DecodeError as error:
             raise ConnectionError(f"status {status} with a body that is not JSON: {reply[:100]!r}") from error
+
+
+def _lines_of(headers: dict[str, str] | None) -> str:
+    return "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())

@@ -27,7 +27,7 @@ BUILT_IN = {
 }
 EXTRAS = {"asyncpg": "postgresql"}
 """The optional libraries that built-in adapters need, each with the extra of dkv that installs it."""
-OPERATIONS = ("read", "write", "cas", "delete", "transaction", "watch", "lock")
+OPERATIONS = ("read", "write", "cas", "delete", "transaction", "watch", "lock", "lease")
 
 
 def name_of(system: str | type[Adapter]) -> str:

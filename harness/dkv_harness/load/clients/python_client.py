@@ -104,7 +104,7 @@ class PythonClient:
         try:
             result = self._finish(call)
         except DkvError as error:
-            return NO_FILES if "ulimit -n" in str(error) else str(error.code)
+            return failure_code(error)
         if result is None:
             on_empty()
         return None
@@ -132,6 +132,10 @@ class PythonClient:
 
     def _finish(self, call: Callable[[], Any]) -> Any:
         return asyncio_loop.wait(_awaited(call)) if self._is_async else call()
+
+
+def failure_code(error: DkvError) -> str:
+    return NO_FILES if "ulimit -n" in str(error) else str(error.code)
 
 
 async def _awaited(call: Callable[[], Awaitable[Any]]) -> Any:

@@ -17,7 +17,7 @@ from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv.protocol import invitations
-from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients import fleet_rows, open_files
 from dkv_harness.runtime.masking import masked
 
 UNREACHABLE = "UNREACHABLE"
@@ -28,6 +28,8 @@ NO_FILES = "TOO_MANY_OPEN_FILES"
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS"))
 CODE_CHARACTERS_MAX = 60
 """How much of a locustfile's own message stands for its code. Locust's list of failures has all of it."""
+MESSAGE_CHARACTERS_MAX = 200
+"""A failure's text may hold a whole answer."""
 REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
 
@@ -140,8 +142,18 @@ def code_of(exception: object, response: Any) -> str:
     return f"HTTP_{status}" if isinstance(status, int) and status >= 300 else type(exception).__name__
 
 
+def message_of(exception: object, code: str) -> str:
+    """Return the text of a failure with this code, masked and cut to length; "" if the code says as much."""
+    text = masked(str(exception)).strip().encode(errors="backslashreplace").decode()
+    if text == code or code.startswith("HTTP_"):
+        return ""
+    return text if len(text) <= MESSAGE_CHARACTERS_MAX else f"{text[: MESSAGE_CHARACTERS_MAX - 1]}…"
+
+
 def is_write(request_type: str, name: str) -> bool:
     """Return whether a request counts among the writes: by its name if it is dkv's, and else by its method."""
+    if request_type == fleet_rows.METHOD:
+        return name in fleet_rows.WRITES
     return name not in ("kv:get", "kv:scan", "kv:watch", "kv:event") and str(request_type).upper() not in READ_METHODS
 
 

@@ -31,6 +31,7 @@ from dkv_harness.runtime.masking import hide
 ASK_S = 3.0
 VARIABLE = "DKV_NODES"
 TOKEN_VARIABLE = "DKV_TOKEN_FILE"
+CA_VARIABLE = "DKV_TLS_CA"
 OTHER_CLUSTER = "--host (not those of --dkv-run-dir)"
 
 
@@ -158,14 +159,14 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     own = members.pop(str(reply.get("node")), address)
     others = tuple(members.values())
     is_direct = own == address or _is_same(reply, own, access)
-    if not _is_name_of(address, own):
+    if not is_name_of(address, own):
         return Target((address,), access, source, is_balanced=True, behind=(own, *others), reaches_members=is_direct)
     # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
     first = own if is_direct else address
     return Target(tuple(dict.fromkeys([first, *others])), access, source, follows=is_direct)
 
 
-def _is_name_of(named: str, member: str) -> bool:
+def is_name_of(named: str, member: str) -> bool:
     """Whether ``named`` is the address ``member`` under any name. Replies cannot tell, since a proxy passes them on."""
     if named == member:
         return True
@@ -201,12 +202,18 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
     if description["kind"] == "temporary" or not addresses:
         access = OPEN
     else:
-        is_here = False
-        with suppress(NoCluster):
-            is_here = description["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
+        is_here = local_run_dir(description, run_dir) is not None
         access = find_access(None if is_here else f"{description['scheme']}://{addresses[0]}", run_dir, environ)
     is_balanced = description.get("is_balanced", False)
     return Target(addresses, access, "the master", follows=description["follows"], is_balanced=is_balanced)
+
+
+def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir | None:
+    """At a worker: return the run directory if the master's testbed cluster runs in it, on this machine."""
+    with suppress(NoCluster):
+        if description["kind"] == "testbed" and set(description["addresses"]) <= set(_started(run_dir)):
+            return _directory(run_dir)
+    return None
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
@@ -216,7 +223,7 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
     the workers and shows them in the web UI.
     """
     token_file = environ.get(TOKEN_VARIABLE) or None
-    ca = environ.get("DKV_TLS_CA") or None
+    ca = environ.get(CA_VARIABLE) or None
     if not host:
         directory = _directory(run_dir)
         token_file = token_file or _if_there(directory.root_token)

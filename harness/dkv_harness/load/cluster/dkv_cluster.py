@@ -27,6 +27,7 @@ from dkv_harness.load.clients.health import Health
 from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
 from dkv_harness.load.cluster import conditions, store_contents, traffic, usage
+from dkv_harness.load.cluster.client_variables import ClientVariables
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
@@ -57,6 +58,7 @@ class DkvCluster(UnderLoad):
         """The connections of polls. A TLS handshake for each would delay the load, in Locust and in the nodes."""
         self._target = targets.NO_NODES
         self._temporary: Temporary | None = None
+        self._variables = ClientVariables(os.environ)
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -83,6 +85,7 @@ class DkvCluster(UnderLoad):
 
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
         options = self._options
+        self._variables.withdraw()
         try:
             target = self._target_of(host)
         except NoneNamed:
@@ -99,21 +102,33 @@ class DkvCluster(UnderLoad):
                 raise
         self._adopt(target)
         is_temporary = self._temporary is not None and target is self._temporary.target
+        self.links = () if host else self._variables.links(target)
+        self.other_cluster = self._variables.warning(target)
+        shares_credentials = not self._is_typed(self._environment.host)  # A user may send them to its own host.
         self.description = target.for_workers(is_temporary=is_temporary)
+        self.description |= {"links": self.links, "shares_credentials": shares_credentials}
+        if target.run_dir and not target.is_typed:
+            self._variables.provide(target.addresses, target.run_dir if shares_credentials else None)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
 
     def _target_of(self, host: str) -> Target:
         """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
         options = self._options
-        page = self._environment.web_ui
-        if host and page and getattr(options, "host", None) != self._given_host and not page.web_login:
-            if host not in self._own_urls:
-                return targets.typed_target(host, options.dkv_run_dir, os.environ)
+        if self._is_typed(host):
+            return targets.typed_target(host, options.dkv_run_dir, os.environ)
+        if self._is_from_page(host):
             host = self._own_urls[host]
         target = targets.find_target(host, options.dkv_run_dir, os.environ)
         self._own_urls |= {f"{target.access.scheme}://{address}": host for address in target.addresses}
         return target
+
+    def _is_from_page(self, host: str | None) -> bool:
+        page = self._environment.web_ui
+        return bool(host and page and getattr(self._options, "host", None) != self._given_host and not page.web_login)
+
+    def _is_typed(self, host: str | None) -> bool:
+        return self._is_from_page(host) and host not in self._own_urls
 
     def _started(self) -> Target:
         if self._temporary is None:
@@ -134,12 +149,25 @@ class DkvCluster(UnderLoad):
             self.nodes = Nodes(target.addresses, random.Random())
 
     def _use_described(self, description: Any) -> None:
+        self._variables.withdraw()
         self._adopt(targets.of_master(description, self._options.dkv_run_dir, os.environ))
+        self.links = tuple(description.get("links", ()))
+        self.provide_variables(description)
+
+    def provide_variables(self, description: Any) -> None:
+        self._variables.withdraw()
+        if not isinstance(description, dict):  # The master has no ``Run``, or tests another system.
+            return
+        run_dir = targets.local_run_dir(description, self._options.dkv_run_dir)
+        if run_dir or description["kind"] == "temporary":
+            credentials = run_dir if description.get("shares_credentials") else None
+            self._variables.provide(description["addresses"], credentials)
 
     def _as_host(self) -> str:
         return self.url
 
     def stop(self) -> None:
+        self._variables.withdraw()
         self._kept.close()
         self._close_poller()
         if self._temporary is not None:
@@ -267,6 +295,13 @@ class DkvCluster(UnderLoad):
             return usage.in_metrics(address, body)
         name = self._names.get(address) or self.names().get(address, address)
         return usage.Used(readings=usage.in_metrics(name, body).readings)  # The operating system tells the rest.
+
+    def watchers(self, address: str) -> int | None:
+        path = usage.metrics_path(usage.WATCHERS)
+        with suppress(Unanswered):
+            if address in self.polled:
+                return usage.watchers_in(self.access.read(address, path, conditions.STATUS_S, self._kept))
+        return None
 
     def served(self) -> dict[str, int]:
         counts = {}

@@ -36,7 +36,7 @@ from dkv_harness.load.pacing import choices
 from dkv_harness.survey.survey import Member, State, Survey
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
-from dkv_harness.systems.clients.adapted_client import AdaptedClient, survey_adapted
+from dkv_harness.systems.clients.adapted_client import STATUS_S, AdaptedClient, answer_of, survey_adapted
 from dkv_harness.systems.supervised.adapted import exits_of
 
 WRITERS = 16
@@ -84,7 +84,7 @@ class Foreign(UnderLoad):
         return RunDir(Path(self._process.setup.path)) if self._process and self.nodes == self._process.nodes else None
 
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
-        choices.fit_users(self._environment, self.adapter.operations)
+        choices.fit_users(self._environment, self._options.dkv_system, self.adapter.operations)
         self.nodes = nodes_of(host) if host else self._started(events)
         if not self._survey().statuses:
             raise NoCluster(f"no node of {self._options.dkv_system} answers at {', '.join(self.addresses)}")
@@ -213,6 +213,10 @@ class Foreign(UnderLoad):
         leading = [Condition.of(survey.leader.rest, LEADS)] if survey.leader else []
         silent = [Condition.of(member.rest, SILENT) for member in survey.members if member.status is None]
         return Poll([*leading, *silent], nodes=self.addresses, headline=headline)
+
+    def watchers(self, address: str) -> int | None:
+        node = self.nodes[self.addresses.index(address)]
+        return wait(answer_of(self.adapter.watchers(node), STATUS_S))
 
     def _survey(self) -> Survey:
         members = [Member(node.name, node.address, State.RUNNING) for node in self.nodes]

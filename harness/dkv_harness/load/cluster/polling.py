@@ -26,6 +26,7 @@ POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
 """How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
+WATCHERS_PERIOD_S = 1.0
 SCRAPE_PERIOD_S = 2.0
 SCRAPE_GAP_S = 1.0
 """The least time between two scrapes of one node, and between any two. A scrape blocks its node for 5 to 12 ms. So it
@@ -101,6 +102,16 @@ def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
             used = _shielded(partial(cluster.scrape, address))
             ledger.used(CLOCK.now_s(), used.nodes, used.readings)
         gap_s = max(SCRAPE_GAP_S, SCRAPE_PERIOD_S / len(addresses))
+
+
+def watchers(cluster: UnderLoad, timeline: Timeline) -> None:
+    """Count each node's watches about once per second, so that the count before an event is a recent one."""
+    while True:
+        for address in cluster.addresses:
+            count = _shielded(partial(cluster.watchers, address))
+            if count is not None:
+                timeline.watchers[cluster.names().get(address, address)][int(CLOCK.now_s())] = count
+        sleep(WATCHERS_PERIOD_S)
 
 
 def _shielded(poll: Callable[[], T]) -> T:

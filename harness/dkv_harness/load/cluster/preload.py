@@ -54,9 +54,10 @@ class Preload:
         """
         options = self._options
         has_given_keys = plan.has_our_users and are_keys_given(options)
+        knows_keys = plan.has_our_users and all(map(is_packaged, environment.user_classes))
         if plan.workload:
             self.write(cluster, environment.host, plan)
-        elif cluster.run_dir and (has_given_keys or all(map(is_packaged, environment.user_classes))):
+        elif cluster.run_dir and (has_given_keys or knows_keys):
             self.write_if_fitting(cluster, environment.host, plan)
         elif has_given_keys:
             self._skip(cluster, ONLY_TESTBED.format(options.dkv_keys))

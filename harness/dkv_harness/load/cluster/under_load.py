@@ -46,6 +46,10 @@ class UnderLoad(ABC):
         """``is_balanced`` and ``conditions`` are as in ``Target``."""
         self.description: Any = None
         """The cluster, as a worker's ``follow_master`` takes it."""
+        self.links: tuple[str, ...] = ()
+        """The addresses in ``DKV_NODES``, if they are an application's links to this cluster. A fleet uses them."""
+        self.other_cluster = ""
+        """A warning if ``DKV_NODES`` names another cluster."""
         self._host: str | None = None
         """Locust's ``host`` as ``aim`` has left it."""
         self._for_application = False
@@ -113,7 +117,7 @@ class UnderLoad(ABC):
         self._named_by_class = named
         self.default_host = None
         self._keeps_default = False
-        has_application = not all(map(choices.is_ours, with_host))
+        has_application = not all(map(choices.uses_cluster, with_host))
         host = environment.host or ""
         if named and (not host or host in self._given) and not getattr(self._options, "host", None):
             host = named
@@ -121,7 +125,7 @@ class UnderLoad(ABC):
         source = self._find("" if self._for_application else host, events, may_start)
         self._learn_nodes()
         if not is_ordinary:  # Locust copies its host to every class, and an ordinary one may yet get its own.
-            is_for_all = all(map(choices.is_ours, users)) or (environment.host and not has_application)
+            is_for_all = all(map(choices.uses_cluster, users)) or (environment.host and not has_application)
             self._set_host(self._as_host() if is_for_all else None)
         self._host = environment.host or ""
         if not self.addresses:
@@ -150,14 +154,18 @@ class UnderLoad(ABC):
             self.aim((), may_start=False)
         self._host = self._environment.host or ""
 
+    def provide_variables(self, description: Any) -> None:
+        """At a worker: lead ``Client.from_env()`` to the master's cluster, if the testbed runs that on this machine."""
+        return
+
     @property
     def _are_users_ordinary(self) -> bool:
-        return not any(map(choices.is_ours, self._environment.user_classes))
+        return not any(map(choices.uses_cluster, self._environment.user_classes))
 
     def _may_name_cluster(self, user: Any) -> bool:
         """Whether a class's host may get the token. A visitor of a page without a login can change that host."""
         page = self._environment.web_ui
-        return choices.is_ours(user) and (page is None or page.web_login or user.host in self._hosts_at_start)
+        return choices.uses_cluster(user) and (page is None or page.web_login or user.host in self._hosts_at_start)
 
     def _set_host(self, host: str | None) -> None:
         self._environment.host = host
@@ -177,7 +185,7 @@ class UnderLoad(ABC):
             return
         user.host = self.url if speaks_http(type(user)) else self._as_host()
         self._hostless.add(type(user))
-        ordinary = (each for each in self._environment.user_classes if not choices.is_ours(each))
+        ordinary = (each for each in self._environment.user_classes if not choices.uses_cluster(each))
         if self.default_host and not self._environment.host and not any(map(self._may_get_host, ordinary)):
             self._keeps_default = True
             self._note_given(self.default_host)
@@ -315,6 +323,10 @@ class UnderLoad(ABC):
     def scrape(self, address: str) -> Used:
         """Return what the metrics of a node in ``polled`` tell."""
         return Used()
+
+    def watchers(self, address: str) -> int | None:
+        """Return how many watches are open at the node with this address, if it tells that."""
+        return None
 
     def served(self) -> dict[str, int]:
         """Return how many requests for data each node has answered, if the nodes tell that."""

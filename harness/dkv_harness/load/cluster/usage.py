@@ -31,6 +31,8 @@ HISTOGRAMS = {
     "dkv_eventloop_lag_seconds": Quantity.LOOP_LAG,
 }
 PROCESS_METRICS = ("process_cpu_seconds_total", "process_resident_memory_bytes")
+WATCHERS = "dkv_http_watchers"
+_WATCHERS = re.compile(rf"^{WATCHERS} (\d+)".encode(), re.MULTILINE)
 _SAMPLE = re.compile(
     rf"\n(process_\w+|(?:{'|'.join(HISTOGRAMS)})_(?:sum|count))(\{{.*\}})? (\d+(?:\.\d+)?(?:e[+-]\d\d)?)(?=\n)"
 )
@@ -66,6 +68,12 @@ def in_metrics(node: str, body: bytes) -> Used:
             count = samples.get((f"{histogram}_count", labels), 0)
             used.readings.append(Reading(HISTOGRAMS[histogram], total_s, count, node, labels))
     return used
+
+
+def watchers_in(metrics: bytes) -> int | None:
+    """Return the number of a node's watches, if its ``/metrics`` tell that. Pure."""
+    found = _WATCHERS.search(metrics)
+    return int(found[1]) if found else None
 
 
 def is_on_this_machine(address: str) -> bool:

@@ -27,6 +27,8 @@ class Calls:
         """The beginning, the method and the name of each request."""
         self.silent: dict[object, tuple[float, str, Name]] = {}
         """For each user of another kind that is within a task: when its silence began, and its last request."""
+        self.classes: dict[object, str] = {}
+        """The name of each such user's class."""
         self.answered_by: dict[object, str] = {}
         """The node that has answered the request which one of dkv's users is about to report."""
         self.ledger = Ledger(0)
@@ -42,7 +44,14 @@ class Calls:
 
     def user_ended(self, greenlet: object) -> None:
         self.silent.pop(greenlet, None)
+        self.classes.pop(greenlet, None)
         self.user_ended_s = CLOCK.now_s()
+
+    def silent_classes(self) -> list[tuple[str, float]]:
+        """Return each class that has a user in ``silent``, with the longest silence."""
+        now_s = time.perf_counter()
+        latest_first = sorted(self.silent.items(), key=lambda item: -item[1][0])
+        return [*{self.classes[greenlet]: now_s - began_s for greenlet, (began_s, _, _) in latest_first}.items()]
 
     def is_cut_off(self) -> bool:
         """Whether a success is reported only because its greenlet is being killed, as by Locust's ``measure``.

@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Any
 
 from dkv.notation import counted
+from dkv_harness.load.clients.fleet_rows import NO_WAIT
 from dkv_harness.load.clients.replies import is_write
 from dkv_harness.results import percentiles, statistics, wording
 from dkv_harness.results.record import Requests, Result, latency_table
@@ -115,7 +116,7 @@ class Latencies:
 
     @property
     def reads(self) -> set[Route]:
-        return self.routes() - self.writes
+        return self.routes() - self.writes - {NO_WAIT}
 
     def _sum(self, name: Which, *parts: Part) -> Counter[Any]:
         together = Counter[Any]()
@@ -168,6 +169,8 @@ class Latencies:
 
     def _times(self, name: Which) -> tuple[Counter[int], Counter[int]]:
         """Return the answers and the waits. A name that is used only outside the interval, as a logout, has those."""
+        if name is None:
+            name = self.routes() - {NO_WAIT}
         answers = self._timed(name, Part.ANSWERED, Part.ANSWERED_LATER)
         waits = self._sum(name, Part.WAITED, Part.OPEN)
         return (answers, waits) if answers or waits else (self._timed(name, Part.ANSWERED_OUTSIDE), waits)

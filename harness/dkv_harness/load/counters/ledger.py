@@ -6,17 +6,20 @@ A worker's ledger holds only what it has not yet reported. Times are those of ``
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
+from dkv_harness.load.clients.fleet_rows import NO_WAIT
 from dkv_harness.load.clients.replies import NO_FILES, is_write
 from dkv_harness.load.counters.folding import Folded, settled_until_s
+from dkv_harness.load.counters.guarantees import Breach, is_breach
 from dkv_harness.load.counters.latency import Part, spellings
 from dkv_harness.load.counters.requirement import Term, counts_failures
 from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.counters.timeline import Timeline, Usage
-from dkv_harness.load.counters.window import PAUSE_S_MIN, Window
+from dkv_harness.load.counters.window import MESSAGES_MAX, PAUSE_S_MIN, Window
 from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.results.request_log import Alike, Request, RequestLog
 from dkv_harness.runtime.masking import masked
@@ -52,6 +55,8 @@ class Users(NamedTuple):
     """How many of the users that the pacer has added are not yet ready to send."""
     paced: Sequence[str] = ()
     """The classes of which a user has waited for the pacer."""
+    silent_classes: Sequence[tuple[str, float]] = ()
+    """The classes of the users in ``silent``, each with its longest silence."""
 
 
 class Row(NamedTuple):
@@ -77,6 +82,8 @@ class Ledger:
         self.users: dict[str, Users] = {}
         self.abandoned: list[Wait] = []
         """The requests whose users Locust has stopped, with their ages then."""
+        self.breaches: Counter[Breach] = Counter()
+        """The broken guarantees of the whole test. No reset removes them."""
         self.reset_s = 0.0
         self.slept_s = 0.0
         """The longest time for which the machine of any Locust process was suspended during the test."""
@@ -122,6 +129,8 @@ class Ledger:
         name, writes, has_term = self.row(method, name)
         due_s = now_s - (took_s or 0)
         part = self._part(due_s, now_s)
+        if is_breach(method, name, code):
+            self.breaches[Breach(name, code, round(due_s, 1))] += 1
         if code:
             code = self._bounded(code)
             window.latencies.failed(name, code, method, took_s or 0, is_outside=part is Part.ANSWERED_OUTSIDE)
@@ -135,10 +144,21 @@ class Ledger:
             if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
                 window.answered[name, writes] += 1
+        if self.keeps_seconds and took_s is not None and not code:
+            self.timeline.by_name.succeeded(now_s, (name, method), took_s * 1e3)
+        if (name, method) == NO_WAIT and not code:
+            return
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
             self.log.note(due_s, took_s or 0, writes, code, held_s, (name, method))
+
+    def note_message(self, method: str, name: str, code: str, message: Callable[[], str]) -> None:
+        """Keep the text of the first failure with a name and a code. Only then is ``message`` called."""
+        key = self.row(method, name).name, self._bounded(code)
+        messages = self.window.messages
+        if key not in messages and len(messages) < MESSAGES_MAX and (text := message()):
+            messages[key] = text
 
     def _part(self, due_s: float, ended_s: float) -> Part:
         if self.is_preparing or due_s > self.closed_s:
@@ -154,6 +174,8 @@ class Ledger:
         """Record the use of resources."""
         cpu = [Reading(Quantity.CPU, usage.cpu_s, now_s, node) for node, usage in nodes.items()]
         self.timeline.resources.note(now_s, [*cpu, *readings])
+        for node, usage in nodes.items():
+            self.timeline.resources.note_memory(now_s, node, usage.memory_bytes)
         if self.keeps_seconds:
             self.timeline.used(now_s, nodes)
 
@@ -263,6 +285,8 @@ class Ledger:
         """Remove what was counted, and return it as plain values for the master's ``add``."""
         waits = {"users": dict(self.users), "abandoned": self.abandoned, "slept_s": self.slept_s}
         kept = {"seconds": self.timeline.take(), "nodes": self.timeline.shares.take(), "requests": self.log.take()}
+        kept |= {"by_name": self.timeline.by_name.take(), "breaches": [*self.breaches.items()]}
+        self.breaches.clear()
         return self.cut().encode() | waits | kept
 
     def add(self, taken: dict[str, Any]) -> None:
@@ -274,7 +298,9 @@ class Ledger:
         self.abandoned += map(Wait._make, taken["abandoned"])
         for process, (requests, silent, *rest) in taken["users"].items():
             self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
+        self.breaches.update({Breach(*breach): count for breach, count in taken["breaches"]})
         if self.keeps_requests:
             self.log.add(taken["requests"])
         if self.keeps_seconds:
             self.timeline.add(taken["seconds"])
+            self.timeline.by_name.add(taken["by_name"])

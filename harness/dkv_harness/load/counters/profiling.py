@@ -25,7 +25,7 @@ def of_locust(window: Window) -> Iterator[Reading]:
 
 def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True) -> Profile:
     period_s = window.began_s, window.ended_s
-    nodes = _nodes(resources, *period_s)
+    nodes = resources.of_nodes(*period_s)
     quota = resources.mean(Quantity.QUOTA, *period_s)
     node_cores = resources.mean(Quantity.NODE_CORES, *period_s)
     other_programs = resources.mean(Quantity.OTHER_PROGRAMS, *period_s)
@@ -46,11 +46,6 @@ def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True
         node_cores_busy=resources.mean(Quantity.NODE_CORES_BUSY, *period_s),
         unseen=tuple(_unseen(nodes, other_programs)) if has_cluster else (),
     )
-
-
-def _nodes(resources: Resources, from_s: float, to_s: float) -> dict[str, NodeProfile]:
-    nodes = {name: resources.of_node(name, from_s, to_s) for name in resources.nodes}
-    return {name: node for name, node in nodes.items() if node != NodeProfile()}
 
 
 def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> Iterator[str]:
@@ -84,6 +79,6 @@ def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level:
     slow = slow_requests.describe(focus, window, level, evidence.names)
     if found := slow_requests.event_of(focus, evidence.requests(), evidence.events):
         event, share = found
-        during = Profile(nodes=_nodes(evidence.resources, event.from_s, event.to_s or window.ended_s))
+        during = Profile(nodes=evidence.resources.of_nodes(event.from_s, event.to_s or window.ended_s))
         slow = replace(slow, node=None, event=Concentration(event.title, share, event.nodes, during))
     return causes.diagnose(profile, slow, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)

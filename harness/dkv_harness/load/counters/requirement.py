@@ -13,8 +13,10 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
+from dkv.runtime.memory import parse_size
+from dkv_harness.load.clients import fleet_rows
 from dkv_harness.load.counters.latency import Latencies, spellings
-from dkv_harness.results import wording
+from dkv_harness.results import causes, wording
 from dkv_harness.results.event_costs import REST, Cost
 from dkv_harness.results.request_log import Route
 from dkv_harness.runtime.masking import masked
@@ -25,6 +27,8 @@ RATE = "rate"
 FAILURES = "failures"
 SLOW = "slow"
 STALL = "stall"
+CPU = "cpu"
+MEMORY = "memory"
 EVENT_TIMES = {
     STALL: "stall_ms",
     "write-stall": "write_stall_ms",
@@ -119,11 +123,14 @@ def _term(text: str) -> Term:
     return term
 
 
-def check_names(terms: Iterable[Term]) -> None:
-    """Raise ValueError if a term names a request that dkv's own users never make."""
+def check_names(terms: Iterable[Term], names: Sequence[str] = REQUESTS) -> None:
+    """Raise ValueError if a term is about a request that is not among the ``names`` of dkv's own users."""
     for term in terms:
-        if term.name and term.name.rpartition("kv:")[2] not in REQUESTS:
-            raise ValueError(f"--dkv-require: {term.text!r} names no kind of request: there are {', '.join(REQUESTS)}")
+        name = (term.name or "").rpartition("kv:")[2].removeprefix(f"{fleet_rows.METHOD} ")
+        if term.name and name not in names:
+            raise ValueError(f"--dkv-require: {term.text!r} names no kind of request: there are {', '.join(names)}")
+        if name == fleet_rows.EXPIRY and term.measure == STALL:
+            raise ValueError(f"--dkv-require: {term.text!r}: nobody waits for an expiry; use {name}.max in its place")
 
 
 def _flaw(term: Term) -> str:
@@ -133,6 +140,8 @@ def _flaw(term: Term) -> str:
     if term.measure == FAILURES:
         is_right = term.unit in ("", "%") and term.sign in (("<", "<=") if term.limit else ("<=", "="))
         return "" if is_right else "must give the most that may fail, as in failures<0.1%, failures<10 or failures=0"
+    if term.measure in (CPU, MEMORY):
+        return _flaw_of_usage(term)
     of_event = term.event is not None
     if of_event and term.measure == SLOW:
         is_right = term.unit == "%" and term.sign in (("<", "<=") if term.limit else ("<=", "="))
@@ -146,18 +155,50 @@ def _flaw(term: Term) -> str:
         )
     if term.measure in (*EVENT_TIMES, SLOW):
         return "is not measured for one name: of an event's results only the stall is, as in buy.stall<1s"
-    return "names an unknown metric: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
+    others = "mean, max, failures, rate, cpu and memory"
+    return f"names an unknown metric: there are percentiles such as p50 and p99.9, {others}"
 
 
-def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
+def _flaw_of_usage(term: Term) -> str:
+    if term.name or term.event is not None:
+        return "is measured only for the whole test, as in cpu<20% or memory<200MiB"
+    is_limit = term.sign in ("<", "<=") and term.limit > 0
+    if term.measure == CPU:
+        return "" if is_limit and term.unit == "%" else "must give the greatest share of a core, as in cpu<20%"
+    is_size = term.unit[:1].isalpha() and parse_size(f"1{term.unit}")
+    return "" if is_limit and is_size else "must give the greatest size, as in memory<200MiB"
+
+
+def judge(
+    terms: Iterable[Term],
+    latencies: Latencies,
+    seconds: float,
+    costs: Sequence[Cost] = (),
+    nodes: causes.Nodes | None = None,
+) -> list[Finding]:
     """Evaluate each term. ``seconds`` is the length of the measured interval.
 
-    ``costs`` is the table of events, whose first row is the quiet (baseline) window.
+    ``costs`` is the table of events, whose first row is the quiet (baseline) window. ``nodes`` is what they used.
     """
-    return [
-        Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
-        for term in terms
-    ]
+    findings = []
+    for term in terms:
+        if term.measure in (CPU, MEMORY):
+            findings.append(_of_nodes(term, nodes or {}))
+        elif term.event is None:
+            findings.append(Finding(term, _value(term, latencies, seconds)))
+        else:
+            findings.append(_of_events(term, costs))
+    return findings
+
+
+def _of_nodes(term: Term, nodes: causes.Nodes) -> Finding:
+    """Evaluate a term on the node with the highest mean CPU, or with the highest peak of memory."""
+    found = causes.highest(nodes, "cpu" if term.measure == CPU else "memory_bytes")
+    if found is None:
+        return Finding(term, None, ", since no node was seen")
+    value, node = found
+    unit = 0.01 if term.measure == CPU else parse_size(f"1{term.unit}") or 1
+    return Finding(term, round(value / unit, 6), f" at {node}")
 
 
 def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:

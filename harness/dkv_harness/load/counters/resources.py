@@ -14,6 +14,7 @@ from enum import Enum, auto
 from statistics import median_low
 from typing import NamedTuple
 
+from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.results.causes import NodeProfile
 from dkv_harness.runtime.node_names import by_number
 
@@ -95,11 +96,15 @@ class Resources:
 
     def __init__(self) -> None:
         self._counters: dict[tuple[Quantity, str], defaultdict[str, _Counter]] = {}
+        self._memory_bytes: defaultdict[str, BySecond] = defaultdict(BySecond)
 
     def note(self, now_s: float, readings: Iterable[Reading]) -> None:
         for reading in readings:
             by_peer = self._counters.setdefault((reading.quantity, reading.node), defaultdict(_Counter))
             by_peer[reading.peer].note(now_s, reading)
+
+    def note_memory(self, now_s: float, node: str, resident_bytes: int) -> None:
+        self._memory_bytes[node][int(now_s)] = resident_bytes
 
     @property
     def nodes(self) -> list[str]:
@@ -113,12 +118,19 @@ class Resources:
         known = [mean for mean in means if mean is not None]
         return median_low(known) if known else None
 
+    def of_nodes(self, from_s: float, to_s: float) -> dict[str, NodeProfile]:
+        """Return the profile of each node that was seen in a period."""
+        nodes = {name: self.of_node(name, from_s, to_s) for name in self.nodes}
+        return {name: node for name, node in nodes.items() if node != NodeProfile()}
+
     def of_node(self, node: str, from_s: float, to_s: float) -> NodeProfile:
         def mean(quantity: Quantity, factor: float = 1) -> float | None:
             value = self.mean(quantity, from_s, to_s, node)
             return None if value is None else round(factor * value, 3)
 
+        memory_bytes = self._memory_bytes[node].during(range(int(from_s), int(to_s) + 1))
         return NodeProfile(
+            memory_bytes=int(max(memory_bytes)) if memory_bytes else None,
             cpu=mean(Quantity.CPU),
             cpu_limit=mean(Quantity.CPU_LIMIT),
             core_wait=mean(Quantity.CORE_WAIT),

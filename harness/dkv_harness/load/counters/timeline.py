@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dkv_harness.load.counters.by_name import LongestByName
 from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.load.counters.latency import rounded
 from dkv_harness.load.counters.resources import Resources
@@ -126,6 +127,9 @@ class Timeline:
     def __init__(self) -> None:
         self.shares = Shares()
         self.resources = Resources()
+        self.by_name = LongestByName()
+        self.watchers: defaultdict[str, BySecond] = defaultdict(BySecond)
+        """The number of watches at each node. It is counted only under a fleet."""
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
         self.memberships: list[Membership] = []

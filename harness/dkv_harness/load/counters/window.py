@@ -14,7 +14,7 @@ from dkv.notation import counted
 from dkv_harness.load.counters.by_node import LatenciesByNode
 from dkv_harness.load.counters.latency import Latencies, rounded
 from dkv_harness.results import wording
-from dkv_harness.results.causes import GENERATOR_SHARE_MAX
+from dkv_harness.results.causes import GENERATOR_SHARE_MAX, Nodes
 from dkv_harness.results.percentiles import percentile
 from dkv_harness.results.record import Affects, Caveat
 
@@ -30,6 +30,8 @@ LATE_SHARE_MAX = 0.5
 """How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
 about the generator than about the cluster.
 """
+MESSAGES_MAX = 10
+"""The most texts of failures that are kept. Locust's own list of failures has all."""
 BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s", "observed_s", "blocked_s")
 """The fields of ``Window`` that have a time for each process."""
 
@@ -68,6 +70,10 @@ class Window:
         """BY_LOCUST and STREAMS; an open loop's ``queued`` and ``unsent`` requests, and its users ``added``."""
         self.empty: Counter[str] = Counter()
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
+        self.messages: dict[tuple[str, str], str] = {}
+        """The text of the first failure of a locustfile's own requests, by its name and its code."""
+        self.nodes: Nodes = {}
+        """What the nodes used. It is filled in only to judge the window."""
         self.due = 0.0
         """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
         self.user_s = 0.0
@@ -126,7 +132,7 @@ class Window:
         own = {"late": list(self.late_micros.items()), "loop": dict(self.counts), "by_node": self.by_node.encode()}
         own |= {name: dict(getattr(self, name)) for name in BY_PROCESS}
         times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
-        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty), "messages": [*self.messages.items()]}
 
     def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
         """Add the measurements that a worker's ``encode`` returned, which may be later than the period."""
@@ -144,6 +150,8 @@ class Window:
         self.late_micros.update(dict(encoded["late"]))
         self.counts.update(encoded["loop"])
         self.empty.update(encoded.get("empty", {}))
+        for (name, code), text in encoded.get("messages", ())[: MESSAGES_MAX - len(self.messages)]:
+            self.messages.setdefault((name, code), text)
 
     def empty_lines(self) -> Iterator[str]:
         """Yield a line for each kind of read that found nothing. Such reads are fast whatever the value size."""

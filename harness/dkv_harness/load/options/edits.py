@@ -27,8 +27,9 @@ class Edits:
     results show the flags that really applied. ``rates`` lists every value of ``--dkv-rate`` that has applied.
     """
 
-    def __init__(self, options: Any) -> None:
+    def __init__(self, options: Any, *, is_rate_of_fleet: bool = False) -> None:
         self._options = options
+        self._is_rate_of_fleet = is_rate_of_fleet
         self._fixed = {name: getattr(options, f"dkv_{name}") for name in FIXED}
         self.rates = [str(options.dkv_rate).strip()]
         self._rate_per_s, self._stages = flags.parse_rate(options.dkv_rate)
@@ -67,6 +68,8 @@ class Edits:
                 yield f"{error}; this test continues as before"
 
     def _change_rate(self, text: str) -> None:
+        if self._is_rate_of_fleet:
+            raise ValueError("--dkv-rate cannot change, because a fleet's instances rely on their writer's schedule")
         if self._fixed["events"]:
             raise ValueError(
                 "--dkv-rate cannot change, because --dkv-events needs the same rate before and after each event"

@@ -218,6 +218,14 @@ class Plan:
     has_our_users: bool = True
     await_s: float = TIMEOUT_S
     """How long the requests of dkv's users are awaited at the end."""
+    has_fleet: bool = False
+    changes_per_s: float | None = None
+    """``--dkv-rate``, if it is for a fleet's writer. It is that unless a ``KvUser`` runs too."""
+
+    @property
+    def is_closed_loop(self) -> bool:
+        """Whether the users send less while the store is slow. A fleet's writer keeps its schedule."""
+        return not self.rate_per_s and not self.has_fleet
 
     def awaits(self, name: str) -> bool:
         """Whether requests of this name are those of dkv's users, which have a timeout."""
@@ -229,7 +237,7 @@ class Plan:
         return "; ".join(map(str, self.events))
 
 
-def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -> Plan:
+def plan_of(options: Any, *, can_pace: bool = True, has_fleet: bool = False, listed: str | None = None) -> Plan:
     """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
 
     ``can_pace`` says that some of the users are dkv's, which alone can keep a rate. ``listed`` replaces
@@ -242,6 +250,12 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     required = options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, terms)
+    changes_per_s = None
+    if has_fleet and not can_pace:
+        if stages:
+            raise ValueError("--dkv-rate: a fleet's writer keeps one rate, so give a number and no ramp")
+        changes_per_s = rate_per_s
+        rate_per_s = None
     if not can_pace and (rate_per_s or options.dkv_find_limit):
         raise NeedsKvUser(
             f"{NEEDS_KV_USER}, since other user classes pace themselves: set their load with -u and wait_time"
@@ -275,6 +289,8 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         level=options.dkv_level,
         has_our_users=can_pace,
         await_s=_await_s(options),
+        has_fleet=has_fleet,
+        changes_per_s=changes_per_s,
     )
 
 

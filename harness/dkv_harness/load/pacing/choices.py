@@ -11,6 +11,7 @@ from locust.runners import WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 
+FLEET_OPERATIONS = ("watch", "lease")
 PROPOSED_USERS = 12
 PROPOSED_SPAWN_RATE = 6
 """What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
@@ -46,6 +47,16 @@ def is_ours(user: Any) -> bool:
     return hasattr(user, "take_turn")
 
 
+def is_fleet(user: Any) -> bool:
+    """Whether a user class is a ``FleetUser``, which sends to the cluster at its own pace."""
+    return getattr(user, "is_fleet", False) is True
+
+
+def uses_cluster(user: Any) -> bool:
+    """Whether dkv leads a class's users to the cluster, so that a host names that cluster and no application."""
+    return is_ours(user) or is_fleet(user)
+
+
 def is_packaged(user: Any) -> bool:
     """Whether a user class is one of dkv's own, whose keys and request names are known."""
     return bool(user.__module__.endswith("dkv_users"))
@@ -66,7 +77,7 @@ def left_out(environment: Any) -> list[str]:
 def propose_users(environment: Any, options: Any) -> None:
     """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
     has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
-    if has_form and getattr(options, "num_users", 0) is None and all(map(is_ours, environment.user_classes)):
+    if has_form and getattr(options, "num_users", 0) is None and all(map(uses_cluster, environment.user_classes)):
         options.num_users = PROPOSED_USERS
         options.spawn_rate = options.spawn_rate or PROPOSED_SPAWN_RATE
 
@@ -81,17 +92,22 @@ def follow_ramp(environment: Any, options: Any) -> None:
     environment.shape_class.runner = environment.runner
 
 
-def fit_users(environment: Any, operations: Sequence[str]) -> None:
+def fit_users(environment: Any, system: str, operations: Sequence[str]) -> None:
     """Remove the tasks that need more than ``operations``, for a test of a system other than dkv.
 
-    Raises ValueError if a user class is left without tasks.
+    Raises ValueError for a user class that cannot run. A worker does not, since it has the classes of all tests.
     """
     lacking = {"scan", "txn", "watch", "delete"} - set(operations)
     for user in environment.user_classes:
-        if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
-            user.tasks = tasks
-        elif not isinstance(environment.runner, WorkerRunner):
-            raise ValueError(f"{user.__name__} works only with dkv: adapters support only reads, writes and deletes")
+        tasks = [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]
+        refusal = ""
+        if not tasks or getattr(user, "needs_dkv", False):
+            refusal = f"{user.__name__} works only with dkv: on {system}, run users that get, set and delete"
+        elif is_fleet(user) and (missing := [name for name in FLEET_OPERATIONS if name not in operations]):
+            refusal = f"{user.__name__} cannot run on {system}, whose adapter lacks {' and '.join(missing)}"
+        if refusal and not isinstance(environment.runner, WorkerRunner):
+            raise ValueError(refusal)
+        user.tasks = tasks or user.tasks
 
 
 def drop_unnamed_users(environment: Any, options: Any) -> None:

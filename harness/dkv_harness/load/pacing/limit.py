@@ -74,7 +74,8 @@ def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: f
 
     ``peak_per_s`` is the rate of the successes in the best of its PARTS.
     """
-    findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
+    of_step = [term for term in terms if term.measure != RATE]
+    findings = judge(of_step, window.latencies, window.seconds, nodes=window.nodes)
     uncounted = [route for route in window.latencies.routes() if not counts_failures(terms, route)]
     if per_cent := window.latencies.failed_per_cent(uncounted):
         findings += [Finding(term, per_cent) for term in parse_requirement(USUAL_FAILURES)]
@@ -140,7 +141,7 @@ def findings(steps: Sequence[Step], terms: Sequence[Term]) -> list[Finding]:
     step = best(steps) or min(counted_steps(steps), key=lambda step: step.rate_per_s, default=None)
     if step is None:
         return [Finding(term, None) for term in terms]
-    return judge(terms, step.window.latencies, step.window.seconds)
+    return judge(terms, step.window.latencies, step.window.seconds, nodes=step.window.nodes)
 
 
 HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'generator':>11}"

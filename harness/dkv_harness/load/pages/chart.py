@@ -31,6 +31,7 @@ from dkv_harness.load.pages.drawing import (
 )
 from dkv_harness.results import wording
 from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.stalls_by_name import NAME_CHARACTERS_MAX
 from dkv_harness.runtime.node_names import by_number
 
 PANEL = 100
@@ -46,7 +47,10 @@ TITLE_RISE = 9
 NODE_COLOURS = (BLUE, BROWN, GREEN, PURPLE, "var(--ink)", "#cc79a7")
 """The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
 LATENCY = "Latency of successes"
-"""The title of the only plot with a logarithmic axis: an election takes a thousand times as long as a read."""
+"""This plot and the next have a logarithmic axis: an election takes a thousand times as long as a read."""
+BY_NAME = "Longest latency by name"
+NAMES_PANEL = 64
+"""The height of that plot, whose lines may lie several powers of ten apart."""
 NODE_PANELS = {
     "Waiting for a core, % of the time": (Quantity.CORE_WAIT, 100),
     "Throttled, % of the time, summed over cores": (Quantity.THROTTLED, 100),
@@ -82,8 +86,9 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     parts: list[str] = []
     bottom = 0
     for title, lines in _request_panels(timeline, axis).items():
-        parts += _panel(axis, bottom + LOW_GAP, title, lines, LOW_PANEL)
-        bottom += LOW_GAP + LOW_PANEL
+        height = NAMES_PANEL if title == BY_NAME else LOW_PANEL
+        parts += _panel(axis, bottom + LOW_GAP, title, lines, height)
+        bottom += LOW_GAP + height
     if shown or events:
         bottom += LOW_GAP
         parts.append(_title(axis, bottom, "Nodes", lanes.LEGEND, "■"))
@@ -179,10 +184,20 @@ def _request_panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
         rates[1][step.start] = failed / len(step)
         for per_cent, values in latencies.items():
             values[step.start] = percentiles_ms[per_cent]
-    return {
+    panels: dict[str, list[Line]] = {
         "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
         LATENCY: [("p50", BLUE, latencies[50]), ("p99", BROWN, latencies[99]), ("longest", GREY, latencies[100])],
     }
+    if by_name := timeline.by_name.shown():
+        panels[BY_NAME] = [
+            (wording.truncated(name, NAME_CHARACTERS_MAX), colour, _longest(axis, seconds))
+            for (name, seconds), colour in zip(by_name.items(), NODE_COLOURS, strict=False)
+        ]
+    return panels
+
+
+def _longest(axis: Axis, seconds: BySecond) -> dict[int, float | None]:
+    return {step.start: max(seconds.during(step), default=None) for step in axis.steps}
 
 
 def _usage_panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
@@ -225,7 +240,8 @@ def _title(axis: Axis, top: int, title: str, named: Sequence[tuple[str, str]], s
 
 
 def _panel(axis: Axis, top: int, title: str, lines: list[Line], height: int = PANEL) -> Iterator[str]:
-    ticks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
+    is_latency = title in (LATENCY, BY_NAME)
+    ticks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], is_latency)
     named = [(name, colour) for name, colour, _ in lines if colour != FAINT]
     named += [(counted(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
     yield _title(axis, top, title, named)
@@ -234,7 +250,7 @@ def _panel(axis: Axis, top: int, title: str, lines: list[Line], height: int = PA
         y = top + height * (1 - share_of(tick))
         yield f'<path d="M{axis.left} {y:.1f}H{RIGHT}" stroke="{GRID}"/>'
         if tick in labelled:
-            yield text(axis.left - 8, y + 4, wording.short_duration(tick) if title == LATENCY else wording.short(tick))
+            yield text(axis.left - 8, y + 4, wording.short_duration(tick) if is_latency else wording.short(tick))
     for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
         steps = []
         pen = "M"

@@ -20,7 +20,7 @@ from dkv_harness.load.pages import chart, drawing
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
 from dkv_harness.report import theme
-from dkv_harness.results import event_costs, record, wording
+from dkv_harness.results import event_costs, record, stalls_by_name, wording
 from dkv_harness.results.event_costs import Cost
 from dkv_harness.results.record import Affects, Result
 from dkv_harness.runtime.masking import masked
@@ -124,7 +124,7 @@ def requests_section(result: Result) -> str:
     marks = {kind: record.mark(kind, [result]) for kind in Affects}
     totals = {wording.READS: result.reads, wording.WRITES: result.writes, "all": result.all}
     table = grid(record.latency_table([*result.names.items(), *totals.items()], marks))
-    remarks = [profile_text.cause(result)]
+    remarks = [*map(str, result.failure_messages), profile_text.cause(result)]
     if any(marks.values()):
         remarks.append(record.MARK_LEGEND)
     return f'<div class="dkv"><h2>Requests</h2>{table}{paragraphs(remarks)}</div>'
@@ -134,6 +134,7 @@ def _profile_section(timeline: Timeline, result: Result) -> str:
     profile = result.profile
     period = "the lowest step that missed" if result.limit else "the measured time"
     legend = f"Means over {period}. CPU is a share of one core; core wait and throttled are shares of the time."
+    legend += " Memory is the peak."
     remarks = [legend, *profile_text.machine_lines(profile)]
     if profile.unseen:
         remarks.append(profile_text.unseen(profile))
@@ -192,7 +193,9 @@ def _events(rows: Sequence[Cost], zero_s: float, result: Result | None) -> str:
     """Render the table of events, and the remarks on this test's rows."""
     mark = record.mark(Affects.EVENTS, [result] if result else [])
     remarks = [_sentences(event_costs.remarks(rows)), record.MARK_LEGEND if mark else ""]
-    return f"<h2>Events</h2>{_table(rows, zero_s, mark)}{paragraphs(filter(None, remarks))}"
+    by_name = stalls_by_name.grid(rows)
+    tables = _table(rows, zero_s, mark) + (grid(by_name) if by_name else "")
+    return f"<h2>Events</h2>{tables}{paragraphs(filter(None, remarks))}"
 
 
 def _table(rows: Sequence[Cost], zero_s: float, mark: str) -> str:
@@ -262,10 +265,10 @@ def forbidden_setting(settings: Mapping[str, Any], users: Mapping[str, Any]) -> 
 
     Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token of dkv's users.
     """
-    from dkv_harness.load.pacing.choices import is_ours  # It imports Locust, which a kept run's page does not need.
+    from dkv_harness.load.pacing.choices import uses_cluster  # It imports Locust, which a kept page does not need.
 
     user = users[settings["user_class_name"]]
-    names = [name for name in settings if is_ours(user) and hasattr(user, name) and name not in user.json()]
+    names = [name for name in settings if uses_cluster(user) and hasattr(user, name) and name not in user.json()]
     return f"{names[0]} can be set only in the locustfile" if names else ""
 
 

@@ -341,8 +341,10 @@ def abstract(outcome: Outcome) -> str:
     if not cell.offered_per_s:
         load = counted(result.load.observed.users if result.load else cell.connections, "user")
     verdict = outcome.verdict
+    if verdict.fleet:
+        load = f"{load}, {verdict.fleet}" if cell.offered_per_s else verdict.fleet
     if users := verdict.differing(Subject.USERS):
-        load = f"{load}, {users}" if cell.offered_per_s else users
+        load = f"{load}, {users}" if cell.offered_per_s or verdict.fleet else users
     if keys := verdict.differing(Subject.KEYS):
         load += f", {keys}"
     nodes = verdict.differing(Subject.NODES) or counted(cell.nodes, "node")
@@ -409,7 +411,7 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
     parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict), requests_section(verdict.result)]
     for stem, image in images.items():
         if stem == "timeline":
-            is_closed_loop = not verdict.plan.rate_per_s
+            is_closed_loop = verdict.plan.is_closed_loop
             parts.append(section(outcome.timeline, verdict.costs, verdict.result, is_closed_loop=is_closed_loop))
         elif stem != "usage":  # The timeline's section has it.
             parts.append(picture(stem, image))

@@ -32,8 +32,9 @@ def install(on_creation: Callable[[Any], None]) -> None:
 def _start(inner: Method, user: Any, group: Any) -> Any:
     user.run = RAISED.noting(USER, user.run)  # A link would come too late for ``sys.exit``.
     greenlet = inner(user, group)
-    if not speaks_http(type(user)):
-        CALLS.silent[greenlet] = time.perf_counter(), "", ""
+    if not speaks_http(type(user)) and not getattr(user, "is_listener", False):
+        name = CALLS.classes[greenlet] = type(user).__name__
+        CALLS.silent[greenlet] = time.perf_counter(), "", name  # Until its first request, its class names a stall.
     greenlet.rawlink(CALLS.user_ended)
     return greenlet
 

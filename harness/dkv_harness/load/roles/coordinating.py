@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import sys
+import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
@@ -17,13 +18,16 @@ from gevent.lock import RLock
 from dkv.notation import counted
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import missing_credentials
+from dkv_harness.load.clients import fleet_rows, missing_credentials
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
-from dkv_harness.load.counters.requirement import check_names, missed_so_far, verdict_lines
+from dkv_harness.load.counters.ledger import Users
+from dkv_harness.load.counters.requirement import REQUESTS, check_names, missed_so_far, verdict_lines
 from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.fleet.fleets import Orders
+from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
@@ -45,11 +49,14 @@ from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.results.causes import Fault
-from dkv_harness.results.record import Caveat
+from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
+
+WRITERS = "writers"
+"""Stands for a master among the processes of its ledger. Only the writers of fleets send from there."""
 
 
 class Phase(Enum):
@@ -140,17 +147,34 @@ class CoordinatingRun(Run):
     def _has_our_users(self) -> bool:
         return any(map(choices.is_ours, self.environment.user_classes))
 
+    @property
+    def _fleet_classes(self) -> list[Any]:
+        return [*filter(choices.is_fleet, self.environment.user_classes)]
+
+    @property
+    def _has_only_packaged_users(self) -> bool:
+        return all(map(choices.is_packaged, self.environment.user_classes))
+
+    def _check_users(self) -> None:
+        """Raise ValueError for a fleet with a wrong attribute, and for a term on a request that no user makes."""
+        plan = self.plan
+        for user in self._fleet_classes:
+            shape_of(user, "", plan.changes_per_s)
+        if self._has_only_packaged_users:
+            names = REQUESTS if plan.has_our_users or not plan.has_fleet else ()
+            check_names(plan.terms, names + (fleet_rows.NAMES if plan.has_fleet else ()))
+
     def prepare(self, *, may_start: bool = True, may_get_host: bool = False) -> None:
         """``may_get_host`` says that listeners of the locustfile have yet to run, which may name an application."""
         options = self.options
-        self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
-        if all(map(choices.is_packaged, self.environment.user_classes)):
-            check_names(self.plan.terms)
+        self._adopt(flags.plan_of(options, can_pace=self._has_our_users, has_fleet=bool(self._fleet_classes)))
         plan = self.plan
+        self._check_users()
         self._keeper.reserve()
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
-        if may_get_host and not (self._has_our_users or self.environment.host or options.dkv_nodes or self.foreign):
+        uses_cluster = plan.has_our_users or plan.has_fleet
+        if may_get_host and not (uses_cluster or self.environment.host or options.dkv_nodes or self.foreign):
             self.cluster.aim_for_now(plan.events, may_start=may_start)
             return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
@@ -191,7 +215,8 @@ class CoordinatingRun(Run):
         self._is_page_cleared = False
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
-        self._edits = Edits(self.options)
+        self._edits = Edits(self.options, is_rate_of_fleet=self.plan.has_fleet and not self.plan.has_our_users)
+        self._fleet_orders = Orders(uuid.uuid4().hex[:8])
         self._rise = Rise(shape.stages if isinstance(shape := self.environment.shape_class, choices.Ramp) else ())
         self._events = EventRun(self.cluster, self.ledger, self.options.dkv_event_time)
         self._course = Course(self, self._events, self._edits)
@@ -220,6 +245,7 @@ class CoordinatingRun(Run):
             raise GreenletExit
         super()._start()
         self.tasks.spawn(self._supervise)
+        self._start_writers()
         if self.ledger.keeps_requests:
             self.tasks.spawn(self._events.keep_folding, self.collect)
         if self.ledger.keeps_seconds:
@@ -229,6 +255,17 @@ class CoordinatingRun(Run):
         self.tasks.spawn(polling.metrics, self.cluster, self.ledger)
         if plan.rate_per_s or plan.events:
             self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
+
+    def _start_writers(self) -> None:
+        if self.fleets is None:
+            return
+        for user in self._fleet_classes:
+            self.fleets.start_writer(user, self.tasks)
+        if self.ledger.keeps_requests:
+            self.tasks.spawn(polling.watchers, self.cluster, self.timeline)
+
+    def _orders(self) -> Orders:
+        return self._fleet_orders
 
     def _knows_local_processes(self) -> bool:
         """Whether all of the test's processes on this machine descend from Locust or from the testbed."""
@@ -407,7 +444,14 @@ class CoordinatingRun(Run):
             has_cluster=bool(self._observer.record.observed.nodes),
             names=self.cluster.names(),
             faults=self._faults,
+            caveats=[*self._caveats()],
         )
+
+    def _caveats(self) -> Iterator[Caveat]:
+        if self.cluster.other_cluster and not self._has_only_packaged_users:  # Those never read DKV_NODES.
+            yield Caveat(masked(self.cluster.other_cluster), (Affects.EVENTS,))
+        if self.plan.has_fleet and self.foreign and self.foreign.adapter.fleet_warning:
+            yield Caveat(self.foreign.adapter.fleet_warning)
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""
@@ -447,7 +491,8 @@ class CoordinatingRun(Run):
             *reasons, last = map(clean, self.verdict.conclusion())
             news = [line for line in reasons if line not in self._concluded]
             lines = [*self._unprinted, *screen.lines(Rank.ALWAYS, *news, last)]
-            room = screen.LINES_MAX - self._said - len(self._warnings) if self.verdict.held else len(lines)
+            lines_max = screen.FLEET_LINES_MAX if self.plan.has_fleet else screen.LINES_MAX
+            room = lines_max - self._said - len(self._warnings) if self.verdict.held else len(lines)
             self.say(*screen.fitted(lines, room, is_kept=self._is_kept))
             self._concluded = reasons
         self._unprinted = []
@@ -476,7 +521,7 @@ class CoordinatingRun(Run):
             top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
         result = self.verdict.result if self.verdict else None
         section = page.section(
-            self.timeline, rows, result, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
+            self.timeline, rows, result, is_closed_loop=self.plan.is_closed_loop, conditions=self.cluster.conditions
         )
         return page.headline(self.timeline.headline, is_over=self.verdict is not None) + top + section
 
@@ -513,18 +558,37 @@ class MasterRun(CoordinatingRun):
     def _start(self) -> None:
         super()._start()
         self._awaits_load = True
+        self._fleet_orders = self._fleet_orders._replace(contending="")
         self._brief()
         self.tasks.spawn(self._workers.follow)
+        if self.fleets:
+            self.tasks.spawn(self._keep_contenders)
+
+    def _keep_contenders(self) -> None:
+        """Name the worker whose instances contend for the locks, and another whenever that one is gone."""
+        while True:
+            worker = self._workers.steady(self._fleet_orders.contending)
+            if worker != self._fleet_orders.contending:
+                self._fleet_orders = self._fleet_orders._replace(contending=worker)
+                self._send_briefing()
+            sleep(polling.POLL_S)
 
     def _brief(self, client_id: str | None = None, **_: Any) -> None:
         """Tell one worker or all about the test, before Locust has them start it."""
         if self.is_running:
-            cluster = self.cluster.description
-            keeps_requests = self.ledger.keeps_requests
-            default_host = self.cluster.default_host
-            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
             worker_clock.send_first_time(self.environment.runner, client_id)
-            self.environment.runner.send_message(BRIEFING, briefing, client_id)
+            self._send_briefing(client_id)
+
+    def _send_briefing(self, client_id: str | None = None) -> None:
+        briefing = Briefing(
+            cluster=self.cluster.description,
+            listed=self.plan.listed,
+            can_pace=self._has_our_users,
+            keeps_requests=self.ledger.keeps_requests,
+            default_host=self.cluster.default_host,
+            fleet=self._fleet_orders if self.plan.has_fleet else None,
+        )
+        self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         return self._workers.share(rate_per_s, users)
@@ -547,6 +611,8 @@ class MasterRun(CoordinatingRun):
 
     def collect(self) -> None:
         super().collect()
+        if self.fleets:  # The writers are no users, so they do not count as users that still run.
+            self.ledger.users[WRITERS] = Users(self.fleets.waits(), stopped_s=0.0)
         self._workers.collect()
 
     def _stop(self) -> None:
@@ -555,6 +621,9 @@ class MasterRun(CoordinatingRun):
         if self._lost_workers:
             self._troubles.append(Reason(Cause.NO_LOAD, "the last worker was lost, which ended the test early"))
         self._workers.share(0, {})
+        if self.fleets:
+            self._fleet_orders = self._fleet_orders._replace(stopped_s=CLOCK.now_s())
+            self._send_briefing()
         super()._stop()
 
     def _is_last_test(self) -> bool:

@@ -107,9 +107,10 @@ class Keeper:
             load["mix"] = "by weight"
         if run.cluster.proxy:
             load["through"] = "a proxy"
+        fleets = {name: f"{name}: {settings}" for name, settings in observed.fleets.items()}
         return {
             "load": load,
             "conditions": run.cluster.conditions if observed.is_testbed else None,
             FAULTS: [*observed.active_faults] if observed.is_testbed else None,
-            "definition": results.definition_of(run.options, plan, rates),
+            "definition": results.definition_of(run.options, plan, rates) | fleets,
         }

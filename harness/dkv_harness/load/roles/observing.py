@@ -13,6 +13,7 @@ from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.events.course import Course
+from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches import runners
@@ -49,7 +50,10 @@ class Observer:
         classes = self._environment.user_classes
         ours = [*filter(choices.is_ours, classes)]
         self._asked = asked_of(self._environment, self._options, plan)
+        shapes = {user.__name__: shape_of(user, "", plan.changes_per_s) for user in filter(choices.is_fleet, classes)}
         self._note(
+            fleets={name: shape.description for name, shape in shapes.items()},
+            changes_per_s=sum(shape.changes_per_s for shape in shapes.values()),
             keys=preload.counted_keys,
             prefixed_keys=preload.prefixed_keys,
             key_range=self._options.dkv_keys if ours else 0,
@@ -72,8 +76,15 @@ class Observer:
         """Note and return the number of Locust's users that run now."""
         running = int(self._environment.runner.user_count)
         self._note(users=max(self._observed.users, running))
+        if self._observed.fleets:
+            self._note(instances=max(self._observed.instances, self._running_instances()))
         self._ask(users=max(self._target_users, self._asked.users if self._asked.shape else 0))
         return running
+
+    def _running_instances(self) -> int:
+        runner = self._environment.runner
+        counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
+        return sum(counts.get(name, 0) for name in self._observed.fleets)
 
     def note_spawned(self, users: int) -> None:
         self.count_users()

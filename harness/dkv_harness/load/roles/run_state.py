@@ -17,7 +17,7 @@ from gevent import getcurrent
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.clients import missing_credentials, replies
+from dkv_harness.load.clients import fleet_rows, missing_credentials, replies
 from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
@@ -30,6 +30,7 @@ from dkv_harness.load.counters.ledger import Ledger, Wait
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.counters.window import BY_LOCUST, Window
+from dkv_harness.load.fleet.fleets import Fleets, Orders
 from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
@@ -173,11 +174,19 @@ class Run(ABC):
 
     def _clear(self) -> None:
         self._pauses: Hiccups | None = None
+        self.fleets: Fleets | None = None
         self._asleep_before_s = asleep_s()
 
     def _start(self) -> None:
         self.ledger.begin(CLOCK.now_s())
         self.tasks.spawn(self.cluster.follow_members)
+        if self.plan.has_fleet:
+            self.fleets = Fleets(self.environment, self.cluster, self.plan, self.options.dkv_timeout, self._orders)
+            self.tasks.spawn(self.fleets.keep_checking)
+
+    @abstractmethod
+    def _orders(self) -> Orders:
+        """Return the latest orders for the test's fleets."""
 
     def _refuse(self, error: str) -> None:
         """Report why a test cannot start, in the log and among Locust's failures."""
@@ -202,6 +211,8 @@ class Run(ABC):
         code = replies.code_of(exception, response) if exception else ""
         if code and missing_credentials.is_cause(exception, response, url, self.cluster.addresses):
             self.window.counts[missing_credentials.COUNT] += 1
+        if code and request_type != fleet_rows.METHOD and not str(name).startswith("kv:"):
+            self.ledger.note_message(str(request_type), str(name), code, lambda: replies.message_of(exception, code))
         if took_s and not code and CALLS.is_cut_off():
             self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
             return
@@ -235,6 +246,8 @@ class Run(ABC):
 
     def _stop(self) -> None:
         self.tasks.kill(block=False)
+        if self.fleets:
+            self.fleets.freeze_waits()
         self.collect()
         self.ledger.stop()
 

@@ -26,6 +26,7 @@ from dkv_harness.load.counters.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.counters.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.counters.ledger import Users
 from dkv_harness.load.counters.processors import Processors
+from dkv_harness.load.fleet.fleets import Orders
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
@@ -149,9 +150,11 @@ class SendingRun(Run):
         if not self.ledger.is_stopping:
             have_stopped = not self.pacer and not self.environment.runner.user_count
             users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
+            users = users._replace(silent_classes=CALLS.silent_classes())
         if self.pacer:
             users = users._replace(starting=self.pacer.starting, paced=self.pacer.paced_classes)
-        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
+        of_fleets = self.fleets.waits() if self.fleets else []
+        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values()), *of_fleets])
 
     def _stop(self) -> None:
         self._pauses = None
@@ -200,6 +203,9 @@ class SingleRun(SendingRun):
     def breaking_off(self, error: SystemExit) -> None:
         """Do nothing, since there is no verdict."""
 
+    def _orders(self) -> Orders:
+        raise AssertionError("a single user has no fleet")
+
 
 class WorkerRun(SendingRun):
     """A worker: it takes the flags, the cluster and its rate from the master, and reports what it measures."""
@@ -233,13 +239,17 @@ class WorkerRun(SendingRun):
 
     def starting(self, **_: Any) -> None:
         self.cluster.default_host = self._master.briefing.default_host
+        self.cluster.provide_variables(self._master.briefing.cluster)  # The locustfile's listeners may need them.
         super().starting()
 
     def prepare(self) -> None:
         briefing = self._master.briefing
         self.ledger.keeps_seconds = True
         self.ledger.keeps_requests = briefing.keeps_requests
-        self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
+        has_fleet = briefing.fleet is not None
+        self._adopt(
+            flags.plan_of(self.options, can_pace=briefing.can_pace, has_fleet=has_fleet, listed=briefing.listed)
+        )
         self._choose_system()
         self.cluster.default_host = briefing.default_host
         self.cluster.follow_master(briefing.cluster)
@@ -250,6 +260,9 @@ class WorkerRun(SendingRun):
         self.tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
         if self._master.has_briefed:
             self.tasks.spawn(self._round_trips.keep_correcting)
+
+    def _orders(self) -> Orders:
+        return Orders(*self._master.briefing.fleet)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:
         """Move the measurements since the last report into ``data``, which is sent to the master."""

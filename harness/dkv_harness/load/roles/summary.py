@@ -34,7 +34,7 @@ def of_test(run: Run, verdict: Verdict, *, rate_varies: bool) -> list[Line]:
     shares = answered.lines(addresses, run.cluster.names(), profile_text.tails(verdict.result))
     lines = verdict.ranked_figures(cluster, shares, rate_varies=rate_varies)
     window = verdict.window
-    if not run.plan.rate_per_s and window.user_s and not window.latencies.failed_with(NO_FILES):
+    if run.plan.is_closed_loop and window.user_s and not window.latencies.failed_with(NO_FILES):
         lines += screen.lines(Rank.REMARKS, _bottleneck(run, verdict, observed))
     return lines
 

@@ -64,6 +64,8 @@ class Briefing(NamedTuple):
     can_pace: bool = True
     keeps_requests: bool = False
     default_host: str | None = None
+    fleet: Any = None
+    """The ``Orders`` of the test's fleets, if it has any. The master sends the briefing again when they change."""
 
 
 _briefings = WeakKeyDictionary[Any, Briefing]()
@@ -162,6 +164,11 @@ class Workers:
                 self.lost_users_s += share * (newest_s - self._counted_until_s[worker.id])
                 self._counted_until_s[worker.id] = newest_s
                 worker.heartbeat = -1
+
+    def steady(self, current: str | None) -> str:
+        """Return ``current`` while that worker has users, and otherwise one that has; "" if there is none."""
+        working = [worker for worker in self._active() if self._runner.clients[worker].user_count]
+        return current if current and current in working else min(working, default="")
 
     def _alive(self) -> set[str]:
         return {*self._active(), *(worker.id for worker in self._runner.clients.ready)}

@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-MISSED = "EVENT_MISSED"
-"""Failure code: a write was acknowledged, but the watch skipped its event and delivered that of a later write."""
-REPEATED = "EVENT_REPEATED"
-"""Failure code: an event's revision is not greater than that of the previous event."""
-LATE = "EVENT_TIMEOUT"
-"""Failure code: a write was acknowledged, but neither its event nor a later one arrived in time."""
+from dkv_harness.load.counters.guarantees import LATE, MISSED, REPEATED
 
 
 class Delivery(NamedTuple):

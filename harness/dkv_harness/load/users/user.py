@@ -306,6 +306,8 @@ class KvUser(FastHttpUser):
         Locust counts it as ``kv:<name>``. ``key`` determines the slot, and so the node that gets the request.
         """
         run = self.run_of
+        if run.foreign:
+            raise ValueError(f"{name} works only with dkv: a KvUser of another system has get, set and delete")
         body = b"" if document is None else _encode(document)
         run.renew_routes()
         began_s = self._begin()

@@ -24,6 +24,7 @@ class WatchingUser(KvUser):
 
     abstract = True
     takes_workload = False
+    needs_dkv = True
 
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
@@ -61,6 +62,7 @@ class WatchingUser(KvUser):
             self._report("watch", Delivery(time.monotonic() - began_s, error.code))
             return False
         self._report("watch", Delivery(time.monotonic() - began_s))
+        self._deliveries = Deliveries()  # An earlier watch has ended with an error, which announced the gap.
         self._listener = gevent.spawn(self._listen, watch)
         return True
 

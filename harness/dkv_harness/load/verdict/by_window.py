@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dkv_harness.load.counters import requirement
 from dkv_harness.load.counters.latency import rounded, spellings
 from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES, RATE, Finding, Term
-from dkv_harness.results import percentiles
+from dkv_harness.results import percentiles, stalls_by_name
 from dkv_harness.results.event_costs import Cost
 from dkv_harness.results.record import EventResult, TermResult
 from dkv_harness.results.request_log import Alike, Route
@@ -26,10 +26,14 @@ def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Ali
     """Return the record of each row. The first is the quiet window."""
     needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
     histograms = _histograms(costs, requests if needs_requests else ())
-    return [_result(cost, _findings(terms, number, cost, histograms[number])) for number, cost in enumerate(costs)]
+    stalls_ms = stalls_by_name.of_rows(costs)
+    return [
+        _result(cost, _findings(terms, number, cost, histograms[number]), stalls_ms[number])
+        for number, cost in enumerate(costs)
+    ]
 
 
-def _result(cost: Cost, findings: Iterable[Finding]) -> EventResult:
+def _result(cost: Cost, findings: Iterable[Finding], stalls_ms: Mapping[str, float]) -> EventResult:
     window = cost.window
     terms = {
         finding.term.text: TermResult(finding.held, "never" if math.isinf(finding.value) else finding.value)
@@ -44,6 +48,7 @@ def _result(cost: Cost, findings: Iterable[Finding]) -> EventResult:
         p50_ms=cost.p50_ms,
         p99_ms=cost.p99_ms,
         terms=terms,
+        stalls_ms={name: "never" if ms == math.inf else ms for name, ms in stalls_ms.items()},
     )
 
 

@@ -74,6 +74,8 @@ def _of_flags(asked: Asked, observed: Observed) -> Iterator[Difference]:
     reasons = {"-u": "the load shape sets the number of users"}
     if not observed.kv_classes:
         reasons |= dict.fromkeys(OF_KV_USERS, "no user is a KvUser")
+        if observed.fleets:
+            del reasons["--dkv-timeout"]
     elif asked.own_wait_time == observed.kv_classes:
         reasons["--dkv-think-time"] = "the users have their own wait_time"
     if observed.kv_classes and not observed.takes_workload:

@@ -89,8 +89,9 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
 
 def with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window, list[Request]]:
-    """Return a copy of the ledger's window that counts the open requests too, and those requests."""
+    """Return a copy of the ledger's window with the open requests and the nodes' usage, and those requests."""
     window = deepcopy(ledger.window)
+    window.nodes = ledger.timeline.resources.of_nodes(window.began_s, window.ended_s)
     waiting = [request for _, request in open_requests(ledger, events, plan)]
     for request in waiting:
         name, method = request.route

@@ -23,7 +23,7 @@ from dkv_harness.load.counters.window import BY_LOCUST, STREAMS, Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.verdict import differences, doubts, failures, table
+from dkv_harness.load.verdict import blind_spots, breaches, differences, doubts, failures, table
 from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
@@ -71,6 +71,8 @@ class Happened:
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
     faults: Sequence[causes.Fault] = ()
+    caveats: Sequence[Caveat] = ()
+    """Warnings on how the users reach the cluster."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -81,10 +83,11 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if plan.finds_limit:
         findings = limit.findings(happened.steps, plan.terms)
     else:
-        findings = requirement.judge(plan.terms, window.latencies, window.seconds, costs)
+        findings = requirement.judge(plan.terms, window.latencies, window.seconds, costs, window.nodes)
         earlier = _missed_at_list_end(ledger, happened.events, plan)
         findings = [earlier.get(finding.term, finding) if finding.held else finding for finding in findings]
     reasons = [*happened.troubles, *_of_events(measured, costs, happened, plan)]
+    reasons += breaches.reasons(ledger.breaches, plan.terms, happened.windows)
     if happened.given_up or any(reason.cause is Cause.USERS_STOPPED for reason in reasons):
         findings = [finding for finding in findings if finding.value is not None]
     if missed := [str(finding) for finding in findings if not finding.held]:
@@ -100,6 +103,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     caveats = [*(Caveat(text) for text in happened.unapplied if text not in of_load), *of_load.values()]
     caveats += _about(fault_warnings(happened.faults))
     caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
+    caveats += _of_blind_spots(measured, happened)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
     caveats += _about(_of_sleep(ledger.slept_s), *Affects)
@@ -140,11 +144,22 @@ def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:
     return [Caveat(text, affects) for text in texts]
 
 
+def _of_blind_spots(ledger: Ledger, happened: Happened) -> Iterator[Caveat]:
+    yield from happened.caveats
+    yield from blind_spots.of_left_out(happened.windows)
+    yield from blind_spots.of_watchers(happened.windows, ledger.timeline.watchers)
+    if happened.windows[1:]:
+        yield from blind_spots.of_silent_users(ledger)
+    if happened.load:
+        yield from blind_spots.of_instances(happened.load.observed.instances, len(ledger.window.cpu_s))
+
+
 def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
     affects = [Affects.LATENCY, Affects.LIMIT, Affects.EVENTS]
-    if not plan.rate_per_s:
+    if plan.is_closed_loop:
         affects.append(Affects.THROUGHPUT)
-    advice = "measure on an idle machine" if plan.has_our_users else "your application is one of them if it runs here"
+    has_application = not (plan.has_our_users or plan.has_fleet)
+    advice = "your application is one of them if it runs here" if has_application else "measure on an idle machine"
     if sentence := causes.distortion(profile):
         yield Caveat(f"{sentence}; {advice}", tuple(affects))
     elif sentence := causes.contention(profile):

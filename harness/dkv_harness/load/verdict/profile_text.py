@@ -78,6 +78,7 @@ def machine_lines(profile: Profile) -> list[str]:
 def _cells(node: NodeProfile) -> dict[str, str]:
     return {
         "CPU": _share(node.cpu),
+        "memory": wording.NOTHING if node.memory_bytes is None else f"{node.memory_bytes / 2**20:,.0f} MiB",
         "core wait": _share(node.core_wait),
         "throttled": _share(node.throttled),
         "fsync": _time(node.fsync_ms),

@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 LINES_MAX = 30
 """The height of a usual terminal."""
+FLEET_LINES_MAX = 2 * LINES_MAX
+"""The room for the results of a fleet, whose tables by name are what it is run for."""
 EVENT_LINES_MAX = LINES_MAX // 4
 """The longest list of which each event gets a line when it is done. With their rows they fill half of the screen."""
 MORE = "this summary is shortened to one screen; --dkv-out saves all results"
@@ -20,6 +22,7 @@ class Rank(IntEnum):
     """What was printed while the test ran. Only a kept run has it again."""
     NODES = auto()
     REMARKS = auto()
+    STALLS_BY_NAME = auto()
     NAMES = auto()
     CODES = auto()
     FIGURES = auto()

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters import profiling
 from dkv_harness.load.counters.latency import success_lines
@@ -26,10 +27,11 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import by_window, profile_text
 from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.results import event_costs
+from dkv_harness.results import event_costs, stalls_by_name
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.load_record import LoadRecord
-from dkv_harness.results.record import Caveat, Result
+from dkv_harness.results.record import Caveat, FailureMessage, Result
+from dkv_harness.runtime.terminal import clean, table
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = (
@@ -47,6 +49,7 @@ class Cause(Enum):
     STOPPED_EARLY = "test", auto()
     EVENT = "events", auto()
     HISTORY = "recorded clients", auto()
+    GUARANTEE = "guarantee", auto()
     TERM = "requirement", auto()
     NO_RATE = "limit", auto()
     FAILURES = "requests", auto()
@@ -104,6 +107,15 @@ class Verdict:
         return next((each.short for each in self.differences if each.subject is subject), "")
 
     @property
+    def fleet(self) -> str:
+        """The size and the rate of the test's fleets in words, or "" if it had none."""
+        if self.load is None or not self.load.observed.fleets:
+            return ""
+        observed = self.load.observed
+        changes = f"{observed.changes_per_s:,.10g} change{'' if observed.changes_per_s == 1 else 's'}"
+        return f"a fleet of {counted(observed.instances, 'instance')}, {changes} per second"
+
+    @property
     def warnings(self) -> list[str]:
         return [caveat.text for caveat in self.caveats]
 
@@ -146,6 +158,7 @@ class Verdict:
             allowed_failures=self.allowed_failures if self.held else "",
             undisturbed=windows[0] if windows else None,
             terms={finding.term.text: finding.held for finding in self.findings},
+            failure_messages=tuple(FailureMessage(*key, text) for key, text in self.shown.messages.items()),
         )
 
     @property
@@ -181,6 +194,8 @@ class Verdict:
         loop = f"open loop, {rate_per_s:,.10g} per second offered" if rate_per_s else "closed loop"
         if rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} per second offered on average"
+        if self.fleet:
+            loop = f"{loop}, {self.fleet}" if rate_per_s else self.fleet
         latencies = window.latencies
         head, *rows = success_lines(result)
         duration = self.differing(Subject.TIME) or f"{window.seconds:.1f} s"
@@ -191,6 +206,7 @@ class Verdict:
             *lines(Rank.FIGURES, *rows[-1:]),
             *lines(Rank.REMARKS, *latencies.remarks()),
             *lines(Rank.CODES if latencies.failure_count() else Rank.FIGURES, *latencies.failure_lines()),
+            *lines(Rank.CODES, *(clean(str(message)) for message in result.failure_messages)),
             *lines(Rank.REMARKS, *window.empty_lines()),
             *lines(Rank.NODES, *shares),
             *lines(Rank.REMARKS, window.generator_line()),
@@ -224,10 +240,12 @@ class Verdict:
         ]
         if Cause.NO_LOAD not in self.causes:
             found += lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.generator_remarks(self.costs)))
-        if not self.plan.rate_per_s:
+        if self.plan.is_closed_loop:
             found += lines(Rank.ALWAYS, CLOSED_LOOP)
         if self.overtime_s:
             found += lines(Rank.ALWAYS, OVERTIME.format(self.overtime_s))
+        if by_name := stalls_by_name.grid(self.costs):
+            found += lines(Rank.STALLS_BY_NAME, "", *table(by_name, 1))
         return found
 
     @property

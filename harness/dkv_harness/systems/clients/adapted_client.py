@@ -52,16 +52,16 @@ class AdaptedClient:
         self._rotation = self._operations = 0
 
     async def read(self, key: str) -> Version:
-        return _version(await self._do(lambda connection: connection.read(key), mutates=False), "read")
+        return _version(await self.perform(lambda connection: connection.read(key), mutates=False), "read")
 
     async def write(self, key: str, value: str) -> Version:
-        return _version(await self._do(lambda connection: connection.write(key, value)), "write")
+        return _version(await self.perform(lambda connection: connection.write(key, value)), "write")
 
     async def cas(self, key: str, expected: Version, value: str) -> Version:
-        return _version(await self._do(lambda connection: connection.cas(key, expected, value)), "cas")
+        return _version(await self.perform(lambda connection: connection.cas(key, expected, value)), "cas")
 
     async def delete(self, key: str) -> bool | None:
-        was_there = await self._do(lambda connection: connection.delete(key))
+        was_there = await self.perform(lambda connection: connection.delete(key))
         return None if was_there is None else bool(was_there)
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
@@ -78,7 +78,7 @@ class AdaptedClient:
             return result
 
         try:
-            return await self._do(act, mutates=mutates)
+            return await self.perform(act, mutates=mutates)
         except Unknown as error:
             if is_committing:
                 raise
@@ -91,17 +91,18 @@ class AdaptedClient:
             asked_s = asyncio.get_running_loop().time()
             return await connection.lock(name, ttl_s), asked_s
 
-        return await self._do(act)
+        return await self.perform(act)
 
     async def unlock(self, held: Any) -> None:
         """Release a lock. Like a read, this is safe to repeat."""
-        await self._do(lambda connection: connection.unlock(held), mutates=False)
+        await self.perform(lambda connection: connection.unlock(held), mutates=False)
 
     async def close(self) -> None:
         while self._connections:
             self._connections.popitem()[1].close()
 
-    async def _do(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
+    async def perform(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
+        """Run ``act`` on a connection. Unless it ``mutates``, it is retried after an unknown outcome too."""
         now = asyncio.get_running_loop().time
         deadline_s = now() + self._timeout_s
         failures = 0

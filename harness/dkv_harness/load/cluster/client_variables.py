@@ -1,0 +1,75 @@
+"""Leads ``Client.from_env()`` in a locustfile to the cluster under test, by the variables of this process."""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping, Sequence
+from contextlib import suppress
+
+from dkv.client.kernel.nodes import parse_addresses
+from dkv_harness.cluster.access import applications
+from dkv_harness.cluster.applications.messages import Change
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target, is_name_of
+
+
+class ClientVariables:
+    """Invariant: a variable that the user has set is never changed, and ``withdraw`` removes all others again."""
+
+    def __init__(self, environ: MutableMapping[str, str]) -> None:
+        self._environ = environ
+        self._own: dict[str, str] = {}
+
+    def provide(self, addresses: Sequence[str], credentials: RunDir | None) -> None:
+        """Name these nodes, and the files in the run directory ``credentials``, unless the user has named nodes."""
+        self.withdraw()
+        if self._is_set(VARIABLE):
+            return
+        wanted = {VARIABLE: ",".join(addresses)}
+        if credentials is not None:
+            files = {TOKEN_VARIABLE: credentials.root_token, CA_VARIABLE: credentials.authority}
+            wanted |= {name: str(path.absolute()) for name, path in files.items() if path.exists()}
+        self._own = {name: value for name, value in wanted.items() if not self._is_set(name)}
+        self._environ.update(self._own)
+
+    def withdraw(self) -> None:
+        """Call this before looking for a cluster, which would otherwise get the credentials of the one before."""
+        for name, value in self._own.items():
+            if self._environ.get(name) == value:
+                del self._environ[name]
+        self._own = {}
+
+    def links(self, target: Target) -> tuple[str, ...]:
+        """Return the addresses in the user's ``DKV_NODES`` if they are an application's links to this cluster."""
+        named = self._named()
+        if target.run_dir is None or not named or _overlap(named, target.addresses):
+            return ()
+        with suppress(HarnessError):
+            for name in applications.change(target.run_dir, Change()).applications:
+                if _overlap(named, [*applications.addresses(target.run_dir, name).values()]):
+                    return named
+        return ()
+
+    def warning(self, target: Target) -> str:
+        """Return a warning if the user's ``DKV_NODES`` has no address of this cluster, or else ""."""
+        named = self._named()
+        if not named or not target.addresses or _overlap(named, target.addresses + target.behind) or self.links(target):
+            return ""
+        return (
+            f"{VARIABLE} names {', '.join(named)}, and no node of {target.source}. So Client.from_env() does not reach "
+            f"the cluster that is measured and gets the events; unset {VARIABLE} if it should"
+        )
+
+    def _named(self) -> tuple[str, ...]:
+        with suppress(ValueError):  # ``from_env`` reports that.
+            if self._is_set(VARIABLE):
+                return tuple(parse_addresses(self._environ[VARIABLE]))
+        return ()
+
+    def _is_set(self, name: str) -> bool:
+        return bool(self._environ.get(name, "").strip())
+
+
+def _overlap(named: Sequence[str], members: Sequence[str]) -> bool:
+    """One common address is enough, since a list may be older than a join or a leave."""
+    return any(is_name_of(each, member) for each in named for member in members)

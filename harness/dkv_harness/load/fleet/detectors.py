@@ -1,0 +1,185 @@
+"""Judges what a fleet sees of its store: changes, registrations, leaders and expiries. Pure.
+
+Each detector takes observations with their times, and returns the ``Report``s that follow from them. Its
+``waiting_since_s`` says since when it has been waiting for the store, which is infinite if it is not waiting.
+
+Revisions are compared only within one key, since a store with several groups orders nothing else.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dkv_harness.load.clients.fleet_rows import EXPIRY, LOCK, REGISTRATION
+from dkv_harness.load.counters.guarantees import (
+    EXPIRED_EARLY,
+    LATE,
+    LOCK_LOST,
+    MISSED,
+    REGISTRATION_LOST,
+    REPEATED,
+    TWO_LEADERS,
+)
+from dkv_harness.load.fleet.shape import Series
+
+CLOCK_ERROR_S = 0.25
+"""A change that was due within this time after a watch opened is not judged: the writer may be on another machine."""
+EARLY_S = 0.02
+"""An expiry is early if it comes more than this before the TTL. Stores round times, and clocks differ in speed."""
+DEAD_KEYS_MAX = 1_000
+"""The most dead instances whose expiry is awaited. A store that never expires keys must not fill the memory."""
+
+
+class Report(NamedTuple):
+    """One request for Locust's tables. ``code`` is "" for a success."""
+
+    name: str
+    took_s: float
+    code: str = ""
+
+
+class Changes:
+    """Checks that a watch, which was open at ``opened_s``, delivers each later change of a series once and in order.
+
+    The writer sends a change again until it is acknowledged, and only then the next. So a gap in a key's numbers is a
+    missed change, while an old number under a new revision is merely a write that was applied twice.
+    """
+
+    def __init__(self, series: Series, opened_s: float) -> None:
+        self.series = series
+        self._judged_from_s = opened_s + CLOCK_ERROR_S
+        self.waiting_since_s = self._judged_from_s + series.period_s
+        self._overdue_at_s = -math.inf
+        self._revisions: dict[str, int] = {}
+        self._numbers: dict[str, int] = {}
+        """The highest number of each key. It is empty until a first change tells the writer's schedule."""
+        self._reported = -1
+        """The highest number that needs no further report."""
+
+    def heard(self, key: str, revision: int, number: int, due_s: float, now_s: float) -> list[Report]:
+        """Note that the change ``number`` of a key has arrived. A change succeeds when all its keys have."""
+        name, keys, period_s = self.series
+        if revision <= self._revisions.get(key, -1):
+            return [Report(name, 0.0, REPEATED)]
+        self._revisions[key] = revision
+        if not self._numbers:
+            first = max(0, number - math.floor((due_s - self._judged_from_s) / period_s))
+            self._numbers = dict.fromkeys(keys, first - 1)
+            self._reported = first - 1
+        if number <= self._numbers[key]:
+            return []
+        missed = range(max(self._numbers[key], self._reported) + 1, number)
+        reports = [Report(name, now_s - due_s + (number - each) * period_s, MISSED) for each in missed]
+        self._numbers[key] = number
+        if missed:
+            self._reported = missed[-1]
+        if number > self._reported and min(self._numbers.values()) >= number:
+            self._reported = number
+            self.waiting_since_s = due_s + period_s
+            reports.append(Report(name, now_s - due_s))
+        return reports
+
+    def overdue(self, now_s: float, limit_s: float) -> list[Report]:
+        """Return a failure for each ``limit_s`` in which the next change has not arrived."""
+        if now_s - max(self.waiting_since_s, self._overdue_at_s) <= limit_s:
+            return []
+        self._overdue_at_s = now_s
+        return [Report(self.series.name, now_s - self.waiting_since_s, LATE)]
+
+
+class Presence:
+    """Follows a living instance's own key, which it began to register at ``began_s``.
+
+    A loss shows in two ways, in either order: the watch delivers the key's removal, and the client sets the key again.
+    """
+
+    def __init__(self, began_s: float) -> None:
+        self.waiting_since_s = began_s
+        self._revision = 0
+
+    def registered(self, revision: int, now_s: float) -> list[Report]:
+        """Note the revision at which the client has last set the key. It is 0 while the client knows none."""
+        if revision <= self._revision:
+            return []
+        reports = self.removed(revision, now_s)
+        reports.append(Report(REGISTRATION, now_s - self.waiting_since_s))
+        self._revision = revision
+        self.waiting_since_s = math.inf
+        return reports
+
+    def removed(self, revision: int, now_s: float) -> list[Report]:
+        """Note that the key was removed, at this revision or before."""
+        if revision <= self._revision or self.waiting_since_s < math.inf:
+            return []
+        self.waiting_since_s = now_s
+        return [Report(REGISTRATION, 0.0, REGISTRATION_LOST)]
+
+
+class Leadership:
+    """Follows all contenders for one lock. They are in one process, so two that hold it are seen at the same moment."""
+
+    def __init__(self) -> None:
+        self.waiting_since_s = math.inf
+        self._contenders: set[object] = set()
+        self._holders: dict[object, Callable[[], bool]] = {}
+
+    def joined(self, contender: object, now_s: float) -> None:
+        self._contenders.add(contender)
+        self._note_vacancy(now_s)
+
+    def left(self, contender: object, now_s: float) -> None:
+        self._contenders.discard(contender)
+        self._note_vacancy(now_s)
+
+    def resigned(self, contender: object, now_s: float) -> None:
+        """Note that a contender no longer acts as the leader. Call it before the lock is released."""
+        self._holders.pop(contender, None)
+        self._note_vacancy(now_s)
+
+    def acquired(self, contender: object, is_held: Callable[[], bool], now_s: float) -> list[Report]:
+        """Note a new holder. ``is_held`` tells whether it may still act as the leader."""
+        reports = self.check(now_s)
+        if self._holders and is_held():
+            reports.append(Report(LOCK, 0.0, TWO_LEADERS))
+        elif not self._holders:
+            reports.append(Report(LOCK, now_s - self.waiting_since_s))
+        self._holders[contender] = is_held
+        self._note_vacancy(now_s)
+        return reports
+
+    def check(self, now_s: float) -> list[Report]:
+        """Return a failure for each holder that has lost the lock since the last call."""
+        lost = [contender for contender, is_held in self._holders.items() if not is_held()]
+        for contender in lost:
+            del self._holders[contender]
+        self._note_vacancy(now_s)
+        return [Report(LOCK, 0.0, LOCK_LOST) for _ in lost]
+
+    def leads(self, contender: object) -> bool:
+        return contender in self._holders
+
+    def _note_vacancy(self, now_s: float) -> None:
+        is_vacant = self._contenders and not self._holders
+        self.waiting_since_s = min(self.waiting_since_s, now_s) if is_vacant else math.inf
+
+
+class Expiries:
+    """Follows the keys of dead instances, each of which was written once with the TTL ``ttl_s``."""
+
+    def __init__(self, ttl_s: float) -> None:
+        self._ttl_s = ttl_s
+        self._sent_s: dict[str, float] = {}
+
+    def sent(self, key: str, now_s: float) -> None:
+        """Note a key just before it is sent. Its TTL cannot begin earlier."""
+        self._sent_s[key] = now_s
+        if len(self._sent_s) > DEAD_KEYS_MAX:
+            del self._sent_s[next(iter(self._sent_s))]
+
+    def removed(self, key: str, now_s: float) -> list[Report]:
+        if key not in self._sent_s:
+            return []
+        outlived_s = now_s - self._sent_s.pop(key) - self._ttl_s
+        return [Report(EXPIRY, max(0.0, outlived_s), EXPIRED_EARLY if outlived_s < -EARLY_S else "")]

@@ -1,0 +1,136 @@
+"""``Fleets`` has one process's part of a test's fleets: its instances, and in the leading process the writers.
+
+Each user class is a fleet of its own. Instances of different processes share nothing but the store and the clock.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from gevent import sleep
+from gevent.pool import Group
+
+from dkv.client import Client
+from dkv_harness.load.clients.fleet_rows import LOCK, METHOD
+from dkv_harness.load.cluster.foreign import Foreign
+from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.counters.ledger import Wait
+from dkv_harness.load.fleet.adapted_store import AdaptedStore
+from dkv_harness.load.fleet.detectors import Leadership, Report
+from dkv_harness.load.fleet.instance import Instance
+from dkv_harness.load.fleet.shape import Shape, shape_of
+from dkv_harness.load.fleet.stores import DkvStore, Store
+from dkv_harness.load.fleet.writer import Writer
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.runtime.shared_clock import CLOCK
+
+CHECK_S = 0.25
+
+
+class Orders(NamedTuple):
+    """What the process that leads a test decides for all processes."""
+
+    test: str
+    """The test's id, which is a part of all keys."""
+    contending: str | None = None
+    """The id of the worker whose instances contend for the locks: "" while none has any, and None without workers."""
+    stopped_s: float = math.inf
+    """When the writers stopped. A master's workers run on for a while, and must expect no further change."""
+
+
+class Fleets:
+    """``orders`` returns the latest ones, which a worker gets from its master."""
+
+    def __init__(
+        self, environment: Any, cluster: UnderLoad, plan: Plan, timeout_s: float, orders: Callable[[], Orders]
+    ) -> None:
+        self._environment = environment
+        self._cluster = cluster
+        self._plan = plan
+        self._timeout_s = timeout_s
+        self._orders = orders
+        self._writers: list[Writer] = []
+        self._instances: defaultdict[Shape, list[Instance]] = defaultdict(list)
+        self._leaderships: defaultdict[Shape, Leadership] = defaultdict(Leadership)
+        self._last_waits: list[Wait] | None = None
+
+    def start_writer(self, user: Any, tasks: Group) -> None:
+        """Start the writer of a user class. It goes straight to the nodes, since it is no part of the application."""
+        writer = Writer(self._shape_of(user), lambda: self._new_store(self._cluster.addresses), self._report)
+        self._writers.append(writer)
+        writer.start(tasks)
+
+    def start_instance(self, user: Any) -> Instance:
+        shape = self._shape_of(user)
+        instance = Instance(shape, self._new_store(self._cluster.links or self._cluster.addresses), self._report)
+        self._instances[shape].append(instance)
+        self._choose_contenders(shape)
+        return instance
+
+    def stop_instance(self, instance: Instance) -> None:
+        for instances in self._instances.values():
+            if instance in instances:
+                instances.remove(instance)
+        instance.stop()
+
+    def keep_checking(self) -> None:
+        """Report what no change announces, and replace contenders that have stopped, until killed."""
+        while True:
+            sleep(CHECK_S)
+            for shape, instances in [*self._instances.items()]:
+                self._choose_contenders(shape)
+                for instance in [*instances]:
+                    instance.check(self._until_s())
+
+    def waits(self) -> list[Wait]:
+        """Return what is due and has not happened, as open requests. So a stall counts even if it outlasts the test."""
+        if self._last_waits is not None:
+            return self._last_waits
+        until_s = self._until_s()
+        return [Wait(since_s, until_s - since_s, METHOD, name) for name, since_s in self._since() if since_s < until_s]
+
+    def freeze_waits(self) -> None:
+        """Keep the present ``waits``, before Locust stops the instances."""
+        self._last_waits = self.waits()
+
+    def _since(self) -> Iterator[tuple[str, float]]:
+        for writer in self._writers:
+            yield from writer.waits()
+        for instances in self._instances.values():
+            for instance in instances:
+                yield from instance.waits()
+        yield from ((LOCK, leadership.waiting_since_s) for leadership in self._leaderships.values())
+
+    def _until_s(self) -> float:
+        return min(CLOCK.now_s(), self._orders().stopped_s)
+
+    def _choose_contenders(self, shape: Shape) -> None:
+        is_here = self._orders().contending in (None, getattr(self._environment.runner, "client_id", None))
+        for instance in self._instances[shape][: shape.contenders]:
+            if is_here:
+                instance.start_contending(self._leaderships[shape])
+            else:
+                instance.stop_contending()
+
+    def _shape_of(self, user: Any) -> Shape:
+        return shape_of(user, self._orders().test, self._plan.changes_per_s)
+
+    def _new_store(self, addresses: tuple[str, ...]) -> Store:
+        cluster = self._cluster
+        if isinstance(cluster, Foreign):
+            return AdaptedStore(cluster, self._timeout_s)
+        return DkvStore(Client(addresses, self._timeout_s, token=cluster.access.token, ca=cluster.access.tls))
+
+    def _report(self, reports: Iterable[Report]) -> None:
+        for name, took_s, code in reports:
+            self._environment.events.request.fire(
+                request_type=METHOD,
+                name=name,
+                response_time=max(0.0, took_s) * 1e3,  # Two machines' clocks differ a little.
+                response_length=0,
+                exception=code or None,
+                context={},
+            )

@@ -1,0 +1,96 @@
+"""The ``Shape`` of one fleet: its sizes and times, its keys, and the values that its writer sets. Pure."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, fields
+from typing import Any, NamedTuple
+
+from dkv_harness.load.clients.fleet_rows import DEPLOY, FLAG
+
+PREFIX = "load-fleet/"
+DEPLOY_KEYS_MAX = 1_000
+"""As many commands as a batch of dkv may have."""
+_COUNTS = {"contenders": 1_000, "deploy_keys": DEPLOY_KEYS_MAX, "value_bytes": 1 << 20}
+"""The attributes that are whole numbers from 0, with their maxima. All others are positive."""
+
+
+class Series(NamedTuple):
+    """Numbered changes, of which one is due every ``period_s``. Each sets all ``keys`` in one write."""
+
+    name: str
+    keys: tuple[str, ...]
+    period_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """``root`` begins all keys of the fleet. ``InstanceUser`` describes the other fields, which are its attributes."""
+
+    root: str
+    ttl_s: float
+    changes_per_s: float
+    deploy_keys: int
+    deploy_period_s: float
+    value_bytes: int
+    contenders: int
+    death_period_s: float
+    overdue_s: float
+
+    @property
+    def flags(self) -> str:
+        return f"{self.root}flags/"
+
+    @property
+    def peers(self) -> str:
+        return f"{self.root}peers/"
+
+    @property
+    def dead_peers(self) -> str:
+        return f"{self.peers}dead-"
+
+    @property
+    def lock(self) -> str:
+        """The lock's name. No key begins with it, since etcd keeps a lock's waiters under that prefix."""
+        return f"{self.root}leader"
+
+    @property
+    def series(self) -> list[Series]:
+        flag = Series(FLAG, (f"{self.flags}{FLAG}",), 1 / self.changes_per_s)
+        keys = tuple(f"{self.flags}{DEPLOY}-{number}" for number in range(self.deploy_keys))
+        return [flag, Series(DEPLOY, keys, self.deploy_period_s)] if keys else [flag]
+
+    @property
+    def description(self) -> str:
+        """All settings, by which ``compare`` tells whether two fleets are alike."""
+        return ", ".join(f"{field.name} {getattr(self, field.name):.10g}" for field in fields(self)[1:])
+
+    def value_of(self, number: int, due_s: float) -> str:
+        """Return a change's value. It carries all that an instance needs to judge the change, in any process."""
+        return f"{number} {due_s:.6f} ".ljust(self.value_bytes, "v")
+
+
+def parse_value(value: str) -> tuple[int, float]:
+    """Return the number and the due time in a value of ``value_of``."""
+    number, due_s, _ = value.split(" ", 2)
+    return int(number), float(due_s)
+
+
+def shape_of(user: Any, test: str, changes_per_s: float | None) -> Shape:
+    """Return the shape of a user class in the test with this id. ``changes_per_s`` overrides the class's rate.
+
+    Raises ValueError for an attribute that is out of range.
+    """
+    settings = {field.name: getattr(user, field.name) for field in fields(Shape)[1:]}
+    if changes_per_s:
+        settings["changes_per_s"] = changes_per_s
+    for name, value in settings.items():
+        if name in _COUNTS:
+            is_valid = isinstance(value, int) and 0 <= value <= _COUNTS[name]
+            expected = f"a whole number from 0 to {_COUNTS[name]:,}"
+        else:
+            is_valid = isinstance(value, int | float) and 0 < value < math.inf
+            expected = "a number above 0"
+        if not is_valid:
+            raise ValueError(f"{user.__name__}.{name} is {value!r}: expected {expected}")
+    return Shape(f"{PREFIX}{test}/{user.__name__}/", **settings)

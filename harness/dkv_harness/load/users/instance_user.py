@@ -1,0 +1,62 @@
+"""A Locust user that is one instance of a fleet of services. It is no ``KvUser``, since no pacer may add instances."""
+
+from __future__ import annotations
+
+from locust import User, constant, task
+from locust.exception import StopUser
+
+from dkv.client import Client
+from dkv_harness.load.fleet.instance import Instance
+from dkv_harness.load.run import run_of
+
+
+class InstanceUser(User):
+    """Keeps an ephemeral key, and watches the flags and its peers. The first few instances contend for a lock.
+
+    All that runs in the background, from ``on_start`` to ``on_stop``. So a subclass may add tasks of its own.
+    """
+
+    abstract = True
+    is_fleet = True
+    is_listener = True
+    wait_time = constant(1)  # type: ignore[no-untyped-call]
+
+    ttl_s: float = 10
+    """The TTL of the registrations and of the lock."""
+    changes_per_s: float = 5
+    """How often the writer changes the flag, unless ``--dkv-rate`` says otherwise."""
+    deploy_keys: int = 20
+    deploy_period_s: float = 3
+    """A deploy changes ``deploy_keys`` keys in one batch. With 0 keys there are no deploys."""
+    value_bytes: int = 100
+    contenders: int = 3
+    death_period_s: float = 2
+    """How often an extra instance registers and dies at once, so that its key has to expire."""
+    overdue_s: float = 15
+    """A change that takes longer has failed. The default allows for an election, and for a watch to leave its node."""
+
+    client: Client | None = None
+    """The instance's own client, from ``on_start`` on. It is None if the system under test is not dkv."""
+    _instance: Instance | None = None
+
+    def on_start(self) -> None:
+        run = run_of(self.environment)
+        if not run.has_nodes:  # ``Run`` has already reported why.
+            raise StopUser
+        if run.fleets is None:
+            raise RuntimeError(
+                f"{type(self).__name__} needs a test that has started its writer: run it by `locust`, and give the "
+                "master the same locustfile"
+            )
+        self._fleets = run.fleets
+        self._instance = run.fleets.start_instance(type(self))
+        self.client = self._instance.store.client
+
+    def on_stop(self) -> None:
+        instance, self._instance = self._instance, None
+        if instance is not None:
+            self._fleets.stop_instance(instance)
+
+    @task
+    def idle(self) -> None:
+        """Do nothing. Locust needs a task."""

@@ -1,0 +1,74 @@
+"""Warns of what a test could not show, or shows for another reason than the store. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+
+from dkv.notation import counted
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.record import Affects, Caveat
+from dkv_harness.runtime.node_names import listed
+
+INSTANCES_MAX = 250
+"""The most instances of one process without a warning. They take a change one after the other, in about 0.1 ms each,
+so beyond this the last one waits several times as long for Locust as for the store.
+"""
+SILENCE_S_MIN = 2.0
+"""A user that is silent for less is probably waiting for an ordinary answer."""
+WATCHERS_AGE_S_MAX = 3
+"""An older count of a node's watchers may be from before the previous event."""
+_HIDDEN_FAULTS = ("pause", "isolate")
+"""The events that leave a node's connections open, so that its watchers must notice them by themselves."""
+
+
+def of_instances(instances: int, processes: int) -> Iterator[Caveat]:
+    """Warn if a process has so many instances that the delay of a change is mostly Locust's."""
+    each = math.ceil(instances / max(1, processes))
+    if each > INSTANCES_MAX:
+        yield Caveat(
+            f"one Locust process ran {each:,} instances, which take each change in turn, so flag and deploy are partly "
+            f"Locust's own delay; use --processes {math.ceil(instances / INSTANCES_MAX)}, on free cores",
+            (Affects.LATENCY,),
+        )
+
+
+def of_watchers(windows: Sequence[EventWindow], watchers: Mapping[str, Mapping[int, float]]) -> Iterator[Caveat]:
+    """Warn of each event that paused or isolated only nodes without watchers. ``watchers`` is as in ``Timeline``."""
+    for number, window in enumerate(windows):
+        if not window.command.startswith(_HIDDEN_FAULTS) or not window.nodes or window.error:
+            continue
+        if all(_count_before(window.at_s, watchers.get(node, {})) == 0 for node in window.nodes):
+            yield Caveat(
+                f"event {number}, {window.command}, shows nothing about watches: {listed(window.nodes)} had no "
+                "watcher. Watchers do not return to a node after its restart, so put this event first",
+                (Affects.EVENTS,),
+            )
+
+
+def _count_before(at_s: float, counts: Mapping[int, float]) -> float | None:
+    seconds = range(int(at_s) - 1, int(at_s) - 1 - WATCHERS_AGE_S_MAX, -1)
+    return next((counts[second] for second in seconds if second in counts), None)
+
+
+def of_left_out(windows: Sequence[EventWindow]) -> Iterator[Caveat]:
+    """Warn of the events that the system under test does not support."""
+    titles = [f"{number} ({window.command})" for number, window in enumerate(windows) if window.left_out]
+    if titles:
+        yield Caveat(f"the test left out {counted(len(titles), 'event')} that this system lacks: {', '.join(titles)}")
+
+
+def of_silent_users(ledger: Ledger) -> Iterator[Caveat]:
+    """Name the classes whose users were within a task at the end, and had reported nothing for long."""
+    longest_s: dict[str, float] = {}
+    for users in ledger.users.values():
+        for name, silent_s in users.silent_classes:
+            longest_s[name] = max(silent_s, longest_s.get(name, 0))
+    for name, silent_s in sorted(longest_s.items()):
+        if silent_s >= SILENCE_S_MIN:
+            yield Caveat(
+                f"a user of {name} reported no request in its last {silent_s:.1f} s, which counts as a stall, since a "
+                "request may hang. If it only listens, set is_listener = True in that class",
+                (Affects.EVENTS,),
+            )

@@ -1,0 +1,49 @@
+"""The table of each event's stall by request name. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from dkv_harness.results import wording
+from dkv_harness.results.event_costs import TITLE_MAX, Cost
+from dkv_harness.results.request_log import title_of
+
+NAMES_MAX = 6
+"""More columns fit no terminal, and more lines of a chart cannot be told apart."""
+NAME_CHARACTERS_MAX = 20
+
+
+def are_worth_showing(names: Collection[str]) -> bool:
+    """Whether results by name add anything. Those of dkv's key-value users are shown as reads and writes."""
+    return len(names) > 1 and not all(name.rpartition(" ")[2].startswith("kv:") for name in names)
+
+
+def of_rows(rows: Sequence[Cost]) -> list[dict[str, float]]:
+    """Return each row's stalls in ms, by titles that mean the same in all rows."""
+    routes = {route for row in rows for route in row.stalls_ms if route[0]}
+    return [{title_of(route, routes): ms for route, ms in row.stalls_ms.items() if route in routes} for row in rows]
+
+
+def shown_names(rows: Iterable[Mapping[str, float]]) -> list[str]:
+    """Return the names with the longest stalls in alphabetical order, or none if they are not worth showing."""
+    longest_ms: dict[str, float] = {}
+    for row in rows:
+        for name, stall_ms in row.items():
+            longest_ms[name] = max(stall_ms, longest_ms.get(name, 0))
+    if not are_worth_showing(longest_ms):
+        return []
+    return sorted(sorted(longest_ms, key=lambda name: (-longest_ms[name], name))[:NAMES_MAX])
+
+
+def grid(rows: Sequence[Cost]) -> list[list[str]]:
+    """Return the headings and a row for each window that has requests. It is empty if there is nothing to show."""
+    stalls_ms = of_rows(rows)
+    names = shown_names(stalls_ms)
+    if not names or len(rows) < 2:
+        return []
+    cells = [["stall by name", *(wording.truncated(name, NAME_CHARACTERS_MAX) for name in names)]]
+    for number, (row, own_ms) in enumerate(zip(rows, stalls_ms, strict=True)):
+        if own_ms:
+            title = f"{number or ' '}  {wording.truncated(row.window.title, TITLE_MAX)}"
+            cells.append([title, *(wording.duration(own_ms[n]) if n in own_ms else wording.NOTHING for n in names)])
+    return cells
