@@ -8,6 +8,7 @@ from tests.zoo.blind_spots import BLIND_SPOTS
 from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.counts import COUNTS
+from tests.zoo.expiries import EXPIRIES
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.promises import PROMISES
 from tests.zoo.reported import REPORTED
@@ -19,7 +20,8 @@ from tests.zoo.watches import WATCHES
 
 MUTANTS = {
     mutant.name: mutant
-    for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
+    for mutants in (STORAGE, CONSENSUS, SERVING, WATCHES, PIPELINES, BACKUPS, SHARDS, CALLERS, COUNTS, EXPIRIES)
+    for mutant in mutants
 }
 
 SETS = {

@@ -97,9 +97,6 @@ class Unsupported(NotApplied):
 class Compacted(Unknown):
     """A watch cannot resume, because the system has discarded the changes after its revision."""
 
-    def __init__(self, code: str = "COMPACTED", node: str | None = None) -> None:
-        super().__init__(code, node)
-
 
 class Transaction(ABC, AdapterCode):
     """A transaction, as ``Connection.begin`` returns it. Its methods raise what a connection's do, or Conflict.

@@ -81,7 +81,7 @@ def changes_of(reply: Mapping[str, Any]) -> list[Change]:
     """Return the changes in one line of a watch. Raises Unknown if the line says that the watch has ended."""
     result = reply.get("result")
     if result is not None and int(result.get("compact_revision", 0)):
-        raise Compacted
+        raise Compacted(f"the watch ended: revisions before {result['compact_revision']} are compacted")
     if result is None or result.get("canceled"):
         raise Unknown(f"the watch ended: {reply!r:.200}")
     rows = [(event["kv"], event.get("type") == "DELETE") for event in result.get("events", ())]

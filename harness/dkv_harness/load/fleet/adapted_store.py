@@ -1,7 +1,7 @@
 """``AdaptedStore`` runs a fleet on another system, through the leases and the watch of its adapter.
 
-It adds only what that system's own client would: it renews leases, and resumes a watch that the system has ended. It
-never leaves a silent node, because the test would then measure this module's failover, and not the system's.
+It adds only what a program on that system would: it renews leases, resends a write, and resumes a watch that has ended.
+A watch never leaves a silent node, because the test would then measure this module's failover, and not the system's.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from dkv_harness.systems.clients.adapted_client import FAILURES, ROUND_PAUSE_S, 
 
 T = TypeVar("T")
 
-RENEWAL_TIMEOUT_S = 2.0
-"""The timeout of a renewal or a revocation, in which two nodes are tried."""
+TWO_ATTEMPTS_S = 2.0
+"""The timeout of a request that is safe to repeat. Two nodes are tried in it, for a second each."""
 RETRY_S = 0.25
 """The pause after a failed renewal, as in dkv's client."""
 LOCK_WAIT_S = 86_400.0
@@ -43,9 +43,14 @@ class AdaptedStore(Store):
         self._foreign = foreign
         self._timeout_s = timeout_s
         self._writes = foreign.client(random.Random(), timeout_s)
+        self._resent_writes = foreign.client(random.Random(), TWO_ATTEMPTS_S)
 
     def write(self, values: Mapping[str, str]) -> None:
-        _call(self._writes, lambda connection: connection.write_all(values))
+        """A write that a dead leader has lost is resent early. Otherwise each failover would last for the timeout."""
+        try:
+            _call(self._resent_writes, lambda connection: connection.write_all(values), mutates=False)
+        except Failed:  # The system may just be slow.
+            _call(self._writes, lambda connection: connection.write_all(values))
 
     def write_expiring(self, key: str, value: str, ttl_s: float) -> None:
         lease = _call(self._writes, lambda connection: connection.grant_lease(math.ceil(ttl_s)), mutates=False)
@@ -69,7 +74,7 @@ class AdaptedStore(Store):
                             after = max(after, change.revision)
                             on_change(change.key, change.value, change.revision)
             except Compacted as error:
-                raise Failed(error.code) from error
+                raise Failed("COMPACTED") from error
             except FAILURES:
                 pass  # The watch resumes at the next node. If none serves it, its changes become overdue.
             await asyncio.sleep(ROUND_PAUSE_S)
@@ -108,6 +113,7 @@ class AdaptedStore(Store):
 
     def close(self) -> None:
         wait(self._writes.close())
+        wait(self._resent_writes.close())
 
     @contextmanager
     def _client(self, timeout_s: float) -> Iterator[AdaptedClient]:
@@ -119,7 +125,7 @@ class AdaptedStore(Store):
 
     @contextmanager
     def _lease(self, ttl_s: float) -> Iterator[_Lease]:
-        with self._client(RENEWAL_TIMEOUT_S) as client:
+        with self._client(TWO_ATTEMPTS_S) as client:
             lease = _Lease(client, math.ceil(ttl_s))
             try:
                 yield lease

@@ -19,7 +19,7 @@ class InstanceUser(User):
     abstract = True
     is_fleet = True
     is_listener = True
-    wait_time = constant(1)  # type: ignore[no-untyped-call]
+    wait_time = constant(1)
 
     ttl_s: float = 10
     """The TTL of the registrations and of the lock."""

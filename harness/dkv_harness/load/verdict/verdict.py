@@ -242,10 +242,10 @@ class Verdict:
             found += lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.generator_remarks(self.costs)))
         if self.plan.is_closed_loop:
             found += lines(Rank.ALWAYS, CLOSED_LOOP)
-        if self.overtime_s:
-            found += lines(Rank.ALWAYS, OVERTIME.format(self.overtime_s))
         if by_name := stalls_by_name.grid(self.costs):
             found += lines(Rank.STALLS_BY_NAME, "", *table(by_name, 1))
+        if self.overtime_s:
+            found += lines(Rank.ALWAYS, OVERTIME.format(self.overtime_s))
         return found
 
     @property

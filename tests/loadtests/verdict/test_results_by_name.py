@@ -1,0 +1,207 @@
+"""The verdict and the tables of a fleet and of a locustfile's own requests, also when workers have counted them."""
+
+from argparse import Namespace
+from dataclasses import replace
+
+import msgspec
+import pytest
+from dkv_harness.load.clients import replies
+from dkv_harness.load.counters.ledger import Ledger, Users
+from dkv_harness.load.counters.requirement import check_names, parse_requirement
+from dkv_harness.load.counters.timeline import Usage
+from dkv_harness.load.counters.window import MESSAGES_MAX
+from dkv_harness.load.options import flags
+from dkv_harness.load.pacing import limit
+from dkv_harness.load.pages import chart, page
+from dkv_harness.load.verdict import blind_spots, failures
+from dkv_harness.load.verdict.judging import judge
+from dkv_harness.load.verdict.verdict import Cause
+from dkv_harness.results.event_costs import EventWindow
+
+from tests.loadtests.verdict.plans import RESTART, plan_of
+
+END_S = 12
+FLEET = (("FLEET", "flag"), ("FLEET", "write"))
+
+
+def ledger_of(*more, routes=FLEET, required="", change=lambda worker: None):
+    """A master's ledger of steady requests of 10 ms, and of ``more``: an end, a time, a method, a name and a code."""
+    worker, master = Ledger(0), Ledger(0)
+    for ledger in (worker, master):
+        ledger.require(plan_of(required).terms)
+        ledger.keeps_requests = ledger.keeps_seconds = True
+    steady = [(tenth / 10, 0.01, *route, "") for tenth in range(1, 10 * END_S) for route in routes]
+    for request in sorted([*steady, *more]):
+        worker.note(*request)
+    change(worker)
+    for _ in range(2):  # A second report must not repeat the first.
+        master.add(msgspec.msgpack.decode(msgspec.msgpack.encode(worker.take())))
+    master.advance(END_S)
+    for at_s in range(END_S + 1):
+        master.timeline.note_poll(at_s, (), 1)
+        master.used(at_s, {"n1": Usage(0.3 * at_s, 50 << 20), "n2": Usage(0.1 * at_s, (90 - abs(at_s - 6)) << 20)}, ())
+    return master
+
+
+def verdict_of(*more, required="", code_on_error=1, **options):
+    return judge(ledger_of(*more, required=required, **options), RESTART, plan_of(required, "listed"), code_on_error)
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        ("FLEET", "flag", "EVENT_MISSED"),
+        ("FLEET", "deploy", "EVENT_REPEATED"),
+        ("WATCH", "kv:event", "EVENT_MISSED"),
+        ("WATCH", "kv:event", "EVENT_REPEATED"),
+        ("FLEET", "lock", "TWO_LEADERS"),
+        ("FLEET", "expiry", "EXPIRED_EARLY"),
+    ],
+)
+def test_neither_an_event_nor_a_requirement_nor_a_flag_excuses_a_broken_guarantee(failure):
+    verdict = verdict_of((5.5, 0, *failure), required="failures<50%", code_on_error=0)
+    assert (verdict.causes, verdict.exit_code) == ({Cause.GUARANTEE}, 1)
+    assert f"failed 1 time with {failure[2]}, first in event 1" in verdict.missed[0]
+
+
+def test_a_reset_keeps_a_broken_guarantee():
+    ledger = ledger_of((0.5, 0, "FLEET", "lock", "TWO_LEADERS"))
+    ledger.cut()
+    assert Cause.GUARANTEE in judge(ledger, RESTART, plan_of()).causes
+
+
+@pytest.mark.parametrize("failure", [("FLEET", "flag", "EVENT_TIMEOUT"), ("GET", "own", "EVENT_MISSED")])
+def test_an_event_excuses_other_failures(failure):
+    assert verdict_of((5.5, 0, *failure)).held
+
+
+@pytest.mark.parametrize(
+    ("required", "causes"),
+    [
+        ("", {Cause.GUARANTEE}),
+        ("write.failures<5", {Cause.GUARANTEE}),
+        ("lock.failures<=1", set()),
+        ("failures<5", set()),
+        ("1.failures<5", set()),
+        ("lock.failures=0", {Cause.TERM}),
+    ],
+)
+def test_a_lost_lock_fails_unless_a_requirement_allows_it(required, causes):
+    lost = [(5.5, 0, "FLEET", "lock", "LOCK_LOST"), (6, 0.5, "FLEET", "lock", "")]
+    assert verdict_of(*lost, required=required).causes == causes
+
+
+def test_an_expiry_is_no_stall_and_no_part_of_the_overall_latency():
+    verdict = verdict_of((9, 3, "FLEET", "expiry", ""), required="stall<1s,max<1s,expiry.max<1s")
+    assert [finding.held for finding in verdict.findings] == [True, True, False]
+
+
+def test_stalls_and_latencies_are_shown_by_name():
+    ledger = ledger_of((7, 1.5, "FLEET", "flag", ""))
+    verdict = judge(ledger, RESTART, plan_of("", "listed"))
+    assert [line.split() for line in verdict.table(0)[-3::2]] == [
+        ["stall", "by", "name", "flag", "write"],
+        ["1", "restart", "n1", "1.50", "s", "10.0", "ms"],
+    ]
+    assert verdict.result.events[0].stalls_ms == pytest.approx({"flag": 1500, "write": 10})
+    assert ledger.timeline.by_name.shown()["flag"][7] == 1500
+    assert "<title>flag</title>" in chart.svg(ledger.timeline)
+
+
+def test_the_key_value_users_get_no_results_by_name():
+    ledger = ledger_of(routes=[("POST", "kv:get"), ("POST", "kv:set")])
+    verdict = judge(ledger, RESTART, plan_of("", "listed"))
+    assert "by name" not in page.section(ledger.timeline, verdict.costs) + "".join(verdict.table(0))
+
+
+def test_at_most_six_names_are_shown_and_as_text():
+    ledger = ledger_of(routes=[("GET", f"<b>{number}") for number in range(9)])
+    markup = page.section(ledger.timeline, judge(ledger, RESTART, plan_of("", "listed")).costs)
+    assert (markup.count("<title>&lt;b&gt;"), markup.count("<th>&lt;b&gt;"), markup.count("<b>")) == (6, 6, 0)
+
+
+@pytest.mark.parametrize(
+    ("required", "told", "held"),
+    [
+        ("cpu<20%", "was 30.0% at n1", False),
+        ("cpu<40%", "was 30.0% at n1", True),
+        ("memory<200MiB", "was 90.0MiB at n2", True),
+        ("memory<90MB", "was 94.4MB at n2", False),
+    ],
+)
+def test_cpu_and_memory_are_those_of_the_node_that_used_most(required, told, held):
+    verdict = verdict_of(required=required)
+    assert ([*map(str, verdict.findings)], verdict.held) == ([f"{required} ({told})"], held)
+    window, _ = failures.with_open(ledger_of(), failures.Disturbances(), plan_of())
+    assert bool(limit.judged(1, window, parse_requirement(required)).missed) is not held
+
+
+def test_a_requirement_on_nodes_that_were_not_seen_is_missed():
+    assert "no node was seen" in judge(Ledger(0), RESTART, plan_of("cpu<20%")).missed[0]
+
+
+@pytest.mark.parametrize("text", ["cpu<20", "cpu>20%", "memory<200", "memory<2%", "memory<2s", "1.cpu<5%", "a.cpu<5%"])
+def test_a_wrong_requirement_on_usage_is_refused_with_an_example(text):
+    with pytest.raises(ValueError, match=r"cpu<20%|memory<200MiB"):
+        parse_requirement(text)
+
+
+def test_a_requirement_on_the_stall_of_an_expiry_is_refused():
+    with pytest.raises(ValueError, match=r"use expiry\.max"):
+        check_names(parse_requirement("expiry.stall<1s"), ["expiry"])
+
+
+def test_the_rate_is_the_writers_unless_a_key_value_user_runs_too():
+    options = flags.completed(Namespace(dkv_rate="7", dkv_events="kill leader"))
+    alone, mixed = (flags.plan_of(options, can_pace=can_pace, has_fleet=True) for can_pace in (False, True))
+    assert [(plan.rate_per_s, plan.changes_per_s) for plan in (alone, mixed)] == [(None, 7), (7, None)]
+    with pytest.raises(ValueError, match="no ramp"):
+        flags.plan_of(flags.completed(Namespace(dkv_rate="5s:9")), can_pace=False, has_fleet=True)
+
+
+def test_the_texts_of_failures_are_masked_and_limited():
+    error = RuntimeError("https://ann:hunter2@db\n" + "x" * 999)
+
+    def fail(worker):
+        for number in range(2 * MESSAGES_MAX):
+            worker.note_message(
+                "GET", f"own{number}", "RuntimeError", lambda: replies.message_of(error, "RuntimeError")
+            )
+
+    verdict = verdict_of(change=fail)
+    messages = verdict.result.failure_messages
+    assert (len(messages), len(messages[0].text)) == (MESSAGES_MAX, replies.MESSAGE_CHARACTERS_MAX)
+    assert r"own0 first failed with RuntimeError: https://ann:***@db\nxxx" in "".join(verdict.figures("", ()))
+
+
+@pytest.mark.parametrize(("silent_s", "is_warned"), [(0.5, False), (9, True)])
+def test_a_silent_class_is_named_with_the_remedy(silent_s, is_warned):
+    verdict = verdict_of(change=lambda worker: worker.users.update(w=Users(silent_classes=[("Ear", silent_s)])))
+    assert any("Ear" in text and "is_listener = True" in text for text in verdict.warnings) is is_warned
+
+
+@pytest.mark.parametrize(
+    ("command", "nodes", "is_warned"),
+    [
+        ("pause follower", ("n2",), True),
+        ("isolate n2", ("n2",), True),
+        ("pause all", ("n1", "n2"), False),
+        ("kill n2", ("n2",), False),
+        ("pause n3", ("n3",), False),
+    ],
+)
+def test_a_pause_or_an_isolation_of_nodes_without_watchers_is_a_warning(command, nodes, is_warned):
+    windows = [EventWindow("quiet"), EventWindow(command, 9, 10.5, 14, nodes=nodes)]
+    watchers = {"n1": {9: 40}, "n2": {7: 40, 9: 0}, "n3": {2: 0}}
+    assert bool([*blind_spots.of_watchers(windows, watchers)]) is is_warned
+
+
+def test_too_many_instances_for_a_process_are_a_warning():
+    assert [*blind_spots.of_instances(200, 1), *blind_spots.of_instances(1000, 4)] == []
+    assert "use --processes 4" in next(blind_spots.of_instances(1000, 2)).text
+
+
+def test_an_event_that_is_left_out_is_a_kept_warning():
+    happened = replace(RESTART, windows=[*RESTART.windows, EventWindow("add", left_out="no joins")])
+    (warning,) = judge(ledger_of(), happened, plan_of("", "listed")).result.warnings
+    assert warning.text.endswith("1 event that this system lacks: 2 (add)")

@@ -1,0 +1,191 @@
+"""``FleetUser`` on real nodes: each detector fires at a faulty store, and stays silent at a correct one."""
+
+import csv
+import json
+import re
+import shlex
+import shutil
+import sys
+
+import pytest
+
+from dkv.client import Client
+from tests.free_ports import free_pair
+from tests.paths import ROOT
+from tests.system.locust_command import AFTER, LOCUST, run
+from tests.system.testbed import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+HARNESS = (sys.executable, "-m", "dkv_harness")
+FLEET = """
+from dkv_harness.load.dkv_users import FleetUser
+
+class Quick(FleetUser):
+    ttl_s = 60
+    changes_per_s = 20
+    deploy_keys = 5
+    deploy_period_s = 0.3
+    death_period_s = 0.3
+    overdue_s = 60
+"""
+LOSSES_ALLOWED = "--dkv-require=registration.failures<1000,lock.failures<1000"
+"""For a short TTL, which a busy machine may let expire."""
+needs_etcd = pytest.mark.skipif(not shutil.which("etcd"), reason="etcd is not installed")
+
+
+def locust(folder, *words, settings="", until="", **environ):
+    """Run a quick fleet of six. Return the exit code, the output, and the kept result."""
+    (folder / "fleet.py").write_text(FLEET + "".join(f"    {line}\n" for line in settings.split("; ")))
+    (folder / "until.py").write_text(AFTER % (until or "False"))
+    usual = ("-f", "fleet.py,until.py", "--headless", "--only-summary", "-u", "6", "-r", "100", "--dkv-out", "out")
+    code, told = run(folder, *LOCUST, *usual, f"--dkv-timeout={PATIENCE_S}", *words, **environ)
+    assert (folder / "out" / "result.json").exists(), told
+    result = json.loads((folder / "out" / "result.json").read_text())
+    (folder / "out").rename(folder / f"out-{len([*folder.glob('out-*')])}")
+    return code, told, result
+
+
+def events(testbed, listed, window_s=0.5):
+    return f"--dkv-run-dir={testbed.run_dir.path}", f"--dkv-events={listed}", f"--dkv-event-time={window_s}"
+
+
+def succeeded(*names):
+    return f"all(map(env.dkv.latencies.successes, {names}))"
+
+
+def broken(result):
+    return {code for line in result["missed"] for code in re.findall(r"^guarantee MISSED: .* with (\w+)", line)}
+
+
+def start_mutant(testbed, name):
+    command = shlex.join(
+        ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.zoo.node", "--mutant", name, "serve"]
+    )
+    testbed.verb("up", "1", "-d", "--node-command", command)
+
+
+def links(testbed):
+    return re.search(r"DKV_NODES=(\S+)", testbed.verb("app", "fleet"))[1]
+
+
+def workers():
+    port, _ = free_pair()
+    return "--processes=2", "--master-bind-host=127.0.0.1", f"--master-bind-port={port}", f"--master-port={port}"
+
+
+def test_a_fleet_in_two_processes_loses_nothing_at_a_failover_of_secured_groups(testbed, tmp_path):
+    testbed.verb("up", "3", "-d", "--production", "--groups", "2")
+    required = "--dkv-require=registration.failures=0,lock.failures=0,flag.stall<60s,cpu<200%,memory<2GiB"
+    code, told, result = locust(tmp_path, *workers(), *events(testbed, "kill leader; start all", 1), required)
+    assert code == 0, told
+    assert "a fleet of 6 instances, 20 changes per second" in told
+    names = result["names"]
+    assert (names["registration"]["succeeded"], names["lock"]["succeeded"]) == (6, 1)
+    assert {"flag", "deploy", "write"} <= result["events"][0]["stalls_ms"].keys()
+    assert "stall by name" in told
+
+
+def test_host_names_the_fleets_cluster_beside_a_running_one_and_its_keys_expire_on_time(one_node, start, tmp_path):
+    named = start("n1").ready["rest"]
+    words = ("--host", named, "--dkv-rate=10", LOSSES_ALLOWED)
+    environ = {"DKV_RUN_DIR": str(one_node.run_dir.path)}
+    with Client(named) as there, Client(one_node.addresses) as beside:
+        keys_beside = beside.count("load-fleet/")
+        code, told, _ = locust(tmp_path, *words, settings="ttl_s = 1", until=succeeded("expiry", "flag"), **environ)
+        assert (code, "10 changes per second" in told) == (0, True), told
+        assert there.count("load-fleet/") >= 6
+        assert beside.count("load-fleet/") == keys_beside
+
+
+@pytest.mark.parametrize(
+    ("mutant", "code"), [("forgetful-watch", "EVENT_MISSED"), ("repeating-watch", "EVENT_REPEATED")]
+)
+def test_a_watch_that_resumes_wrongly_after_an_event_fails_the_test(testbed, tmp_path, mutant, code):
+    start_mutant(testbed, mutant)
+    exit_code, told, result = locust(tmp_path, *events(testbed, "app-reset fleet; heal", 1.5), DKV_NODES=links(testbed))
+    assert (exit_code, broken(result)) == (1, {code}), told
+
+
+def test_a_watch_user_fails_for_a_repeated_change_after_an_event(testbed, tmp_path):
+    start_mutant(testbed, "repeating-watch")
+    words = ("-f", str(ROOT / "loadtests"), "WatchUser", "--headless", "-u", "4", "-r", "4", "--dkv-rate=20")
+    code, told = run(tmp_path, *LOCUST, *words, *events(testbed, "kill all; start all", 1.5))
+    assert (code, "guarantee MISSED: a watch repeated a change" in told) == (1, True), told
+
+
+@pytest.mark.parametrize(
+    ("mutant", "name", "code"),
+    [("lock-for-everybody", "lock", "TWO_LEADERS"), ("early-expiry", "expiry", "EXPIRED_EARLY")],
+)
+def test_no_requirement_allows_two_leaders_or_an_early_expiry(testbed, tmp_path, mutant, name, code):
+    start_mutant(testbed, mutant)
+    words = (f"--dkv-run-dir={testbed.run_dir.path}", "--dkv-require=failures<=100%")
+    until = f"env.dkv.latencies.failed_with({code!r})"
+    exit_code, told, result = locust(tmp_path, *words, settings="ttl_s = 20", until=until)
+    assert (exit_code, broken(result)) == (1, {code}), told
+    assert result["names"][name]["failed"]
+
+
+def test_a_cut_beyond_the_ttl_loses_registrations_and_the_lock_but_misses_no_change(one_node, tmp_path):
+    words = events(one_node, "at 2s app-cut fleet; at 5s heal", 1.5)
+    settings = "ttl_s = 1; overdue_s = 1"
+    code, told, result = locust(tmp_path, *words, settings=settings, DKV_NODES=links(one_node))
+    assert (code, broken(result)) == (1, {"REGISTRATION_LOST", "LOCK_LOST"}), told
+    assert re.search(r"^flag +\d+ +EVENT_TIMEOUT", told, re.MULTILINE), told
+    assert not any("DKV_NODES" in warning["text"] for warning in result["warnings"])
+
+
+def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, tmp_path):
+    words = (*events(one_node, "app-cut fleet"), "--dkv-require=flag.stall<1s,failures=0")
+    code, told, result = locust(tmp_path, *words, DKV_NODES=links(one_node))
+    assert (code, result["terms"]) == (1, {"flag.stall<1s": False, "failures=0": False}), told
+
+
+def test_a_pause_of_a_node_without_watchers_is_a_warning(testbed, tmp_path):
+    testbed.up(3)
+    _, told, result = locust(tmp_path, *events(testbed, "roll n3; at 9s pause n3; resume all"))
+    assert any("pause n3, shows nothing about watches" in warning["text"] for warning in result["warnings"]), told
+
+
+@needs_etcd
+def test_the_fleet_runs_on_etcd_and_is_shown_beside_dkv(one_node, tmp_path):
+    _, told, _ = locust(tmp_path, *events(one_node, "heal"), settings="ttl_s = 2")
+    words = ("--dkv-system=etcd", "--dkv-events=heal; add; at 4s kill leader", "--dkv-event-time=1", LOSSES_ALLOWED)
+    code, told, result = locust(tmp_path, *words, settings="ttl_s = 2")
+    assert code == 0, told
+    assert all(result["names"][name]["succeeded"] for name in ("flag", "deploy", "write", "registration", "lock"))
+    warnings = " ".join(warning["text"] for warning in result["warnings"])
+    assert "JSON gateway" in warnings
+    assert "2 (add)" in warnings
+
+    code, told = run(tmp_path, *HARNESS, "compare", "out-0", "out-1")
+    assert code == 2, told
+    for row in ("request flag .* ms p50", "busiest node .* % CPU", "busiest node .* MiB", "event 1, heal: flag .*"):
+        assert re.search(rf"^{row}.* not judged$", told, re.MULTILINE), told
+
+
+@needs_etcd
+@pytest.mark.parametrize("user", ["WatchUser", "JsonUser"])
+def test_a_class_that_needs_dkv_is_refused_on_etcd(tmp_path, user):
+    code, told = run(tmp_path, *LOCUST, "-f", str(ROOT / "loadtests"), user, "--headless", "--dkv-system=etcd")
+    assert (code, f"{user} works only with dkv" in told) == (1, True), told
+
+
+def test_the_fleet_is_refused_on_a_system_without_leases(tmp_path):
+    code, told = run(tmp_path, *LOCUST, "-f", str(ROOT / "loadtests"), "FleetUser", "--headless", "--dkv-system=redis")
+    assert (code, "FleetUser cannot run on redis, whose adapter lacks watch and lease" in told) == (1, True), told
+
+
+def test_measure_varies_the_fleets_size(tmp_path):
+    options = ("--vary", "users=2,4", "--nodes", "1", "--rounds", "1", "--out", "curve")
+    words = ("FleetUser", "--dkv-rate=10", "--dkv-events=pause all; resume all", "--dkv-event-time=1", "--processes=0")
+    code, told = run(tmp_path, *HARNESS, "measure", *options, "--", *words)
+    assert code == 0, told
+    assert re.search(r"^stall by name +users .*flag ms +write ms", told, re.MULTILINE), told
+    assert "has no effect" not in told
+    assert "4 instances, 10 changes per second" in (tmp_path / "curve/users-4/round-1/summary.md").read_text()
+    with (tmp_path / "curve" / "curve.csv").open() as file:
+        for row in csv.DictReader(file):
+            assert float(row["event_1_stall_ms_of_flag"]) > 500
+            assert float(row["node_memory_mib"]) > 10
