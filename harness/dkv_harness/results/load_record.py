@@ -9,6 +9,8 @@ from enum import StrEnum
 
 import msgspec
 
+from dkv.notation import counted
+
 
 class Ending(StrEnum):
     """What ended a test."""
@@ -91,6 +93,14 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     """The most users of those classes that ran at once."""
     changes_per_s: float = 0.0
     """How often their writers changed a flag, together."""
+
+    @property
+    def fleet(self) -> str:
+        """The size and the rate of the test's fleets in words, or "" if it had none."""
+        if not self.fleets:
+            return ""
+        changes = f"{self.changes_per_s:,.10g} change{'' if self.changes_per_s == 1 else 's'}"
+        return f"a fleet of {counted(self.instances, 'instance')}, {changes} per second"
 
 
 class LoadRecord(msgspec.Struct, frozen=True):

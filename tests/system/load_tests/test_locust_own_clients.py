@@ -121,7 +121,7 @@ def test_a_host_that_is_typed_on_the_page_gets_no_variables(testbed, start, tmp_
         wait(lambda: fetched("/"))
         assert fetched("/swarm", user_count=1, spawn_rate=1)
         wait(lambda: "variables: DKV_NODES DKV_TLS_CA DKV_TOKEN_FILE end" in (tmp_path / "told").read_text())
-        assert fetched("/stop")
+        assert fetched("/stop", now=1) or fetched("/stop")  # Older versions of Locust take a GET.
         assert fetched("/swarm", user_count=1, spawn_rate=1, host=f"http://{typed}")
         wait(lambda: "variables: end" in (tmp_path / "told").read_text())
 

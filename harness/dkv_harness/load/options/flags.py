@@ -135,7 +135,12 @@ def add_flags(parser: Any) -> None:
 
     events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
-    add("--dkv-rate", "requests per second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
+    add(
+        "--dkv-rate",
+        "requests (or a fleet's changes) per second, or a ramp such as 30s:1000,1m:1000",
+        default="",
+        metavar="N",
+    )
     add(
         "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
     )

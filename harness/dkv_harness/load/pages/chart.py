@@ -189,10 +189,11 @@ def _request_panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
         LATENCY: [("p50", BLUE, latencies[50]), ("p99", BROWN, latencies[99]), ("longest", GREY, latencies[100])],
     }
     if by_name := timeline.by_name.shown():
-        panels[BY_NAME] = [
+        lines: list[Line] = [
             (wording.truncated(name, NAME_CHARACTERS_MAX), colour, _longest(axis, seconds))
             for (name, seconds), colour in zip(by_name.items(), NODE_COLOURS, strict=False)
         ]
+        panels[BY_NAME] = [line for line in lines if any(line[2].values())]  # A name may come only before the chart.
     return panels
 
 

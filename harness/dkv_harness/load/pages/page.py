@@ -77,11 +77,13 @@ def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
     return f'<div class="dkv"><div class="banner" role="status" style="--tone:{colour}">{body}</div></div>'
 
 
-def headline(latest: Headline | None, *, is_over: bool = False) -> str:
+def headline(latest: Headline | None, *, is_over: bool = False, fleet: str = "") -> str:
     """Render the cluster's headline, or "" if there is none. After a test the cluster is no longer polled."""
     if latest is None:
         return ""
     word, dot, facts = masked(latest.text).partition(" · ")
+    if fleet:
+        facts += f" · under {fleet}"
     when = "At the test&#39;s end: " if is_over else ""
     colour = HEALTH_COLOURS.get(latest.health, RED)
     return (

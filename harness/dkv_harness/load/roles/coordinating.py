@@ -523,7 +523,8 @@ class CoordinatingRun(Run):
         section = page.section(
             self.timeline, rows, result, is_closed_loop=self.plan.is_closed_loop, conditions=self.cluster.conditions
         )
-        return page.headline(self.timeline.headline, is_over=self.verdict is not None) + top + section
+        fleet = self._observer.record.observed.fleet
+        return page.headline(self.timeline.headline, is_over=self.verdict is not None, fleet=fleet) + top + section
 
 
 class LocalRun(CoordinatingRun, SendingRun):

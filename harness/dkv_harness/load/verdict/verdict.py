@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from dkv.notation import counted
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters import profiling
 from dkv_harness.load.counters.latency import success_lines
@@ -108,12 +107,7 @@ class Verdict:
 
     @property
     def fleet(self) -> str:
-        """The size and the rate of the test's fleets in words, or "" if it had none."""
-        if self.load is None or not self.load.observed.fleets:
-            return ""
-        observed = self.load.observed
-        changes = f"{observed.changes_per_s:,.10g} change{'' if observed.changes_per_s == 1 else 's'}"
-        return f"a fleet of {counted(observed.instances, 'instance')}, {changes} per second"
+        return self.load.observed.fleet if self.load else ""
 
     @property
     def warnings(self) -> list[str]:
