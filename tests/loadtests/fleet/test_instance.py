@@ -4,7 +4,6 @@ from contextlib import nullcontext
 
 import gevent
 import pytest
-from dkv_harness.load.fleet import instance
 from dkv_harness.load.fleet.shape import Shape
 from dkv_harness.load.fleet.stores import Failed
 from dkv_harness.runtime.shared_clock import CLOCK
@@ -41,6 +40,9 @@ class Skipping:
 
 @pytest.mark.parametrize(("announces", "codes"), [(True, ["COMPACTED"]), (False, ["EVENT_MISSED"] * 4)])
 def test_a_gap_is_a_missed_change_unless_the_watch_has_announced_it(monkeypatch, announces, codes):
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.fleet import instance
+
     store, reports = Skipping(announces), []
     monkeypatch.setattr(CLOCK, "now_s", lambda: store.now_s)
     monkeypatch.setattr(instance, "RETRY_S", 0)
