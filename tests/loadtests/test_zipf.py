@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from collections import Counter
 
 import pytest
-from dkv_harness.workloads.zipf import Zipf
+from dkv_harness.workloads.zipf import TABLE_RANKS, Zipf
 from hypothesis import given
 from hypothesis import strategies as st
 
 DRAWS = 20_000
 
 
-@given(count=st.integers(1, 500), exponent=st.floats(0, 3), seed=st.integers(0, 2**32))
+@given(
+    count=st.integers(1, 500) | st.integers(TABLE_RANKS - 2, 10**8),
+    exponent=st.floats(0, 100),
+    seed=st.integers(0, 2**32),
+)
 def test_ranks_are_within_bounds(count: int, exponent: float, seed: int) -> None:
     assert 0 <= Zipf(count, exponent).draw(random.Random(seed)) < count
 
@@ -36,3 +41,34 @@ def test_the_same_seed_draws_the_same_ranks() -> None:
 def test_nonsense_is_refused(count: int, exponent: float) -> None:
     with pytest.raises(ValueError, match="Zipf needs"):
         Zipf(count, exponent)
+
+
+@pytest.mark.parametrize("exponent", [0.0, 0.5, 0.99, 1.0, 1.2])
+def test_ranks_beyond_the_table_follow_the_law(exponent: float) -> None:
+    count = 20 * TABLE_RANKS
+    rng, zipf = random.Random(42), Zipf(count, exponent)
+    drawn = [zipf.draw(rng) for _ in range(DRAWS)]
+    weights = [(rank + 1) ** -exponent for rank in range(count)]
+    for first in (TABLE_RANKS, 2 * TABLE_RANKS, 10 * TABLE_RANKS):
+        share = sum(rank >= first for rank in drawn) / DRAWS
+        assert share == pytest.approx(sum(weights[first:]) / sum(weights), abs=0.01)
+
+
+def test_the_ranks_around_the_end_of_the_table_are_equally_likely_without_skew(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dkv_harness.workloads.zipf.TABLE_RANKS", 2)
+    monkeypatch.setattr("dkv_harness.workloads.zipf._TAIL_START", 2.5)
+    rng, zipf = random.Random(42), Zipf(5, 0)
+    drawn = Counter(zipf.draw(rng) for _ in range(DRAWS))
+    assert {rank: round(times / DRAWS, 1) for rank, times in drawn.items()} == dict.fromkeys(range(5), 0.2)
+
+
+def test_a_hundred_million_ranks_take_less_than_a_megabyte() -> None:
+    tracemalloc.start()
+    try:
+        zipf = Zipf(100_000_000, 0.99)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    rng = random.Random(1)
+    assert peak_bytes < 1_000_000
+    assert max(zipf.draw(rng) for _ in range(1_000)) > 50_000_000

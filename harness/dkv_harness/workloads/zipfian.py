@@ -1,7 +1,7 @@
 """YCSB's own way of drawing records, so that ``--dkv-workload`` is as skewed as YCSB is. No I/O.
 
 The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). Unlike
-``Zipf`` it needs no table, so the number of ranks may be huge or grow. It is exact for the first two ranks, and
+with ``Zipf``, the number of ranks may grow from one draw to the next. It is exact for the first two ranks, and
 approximate for the rest.
 """
 
