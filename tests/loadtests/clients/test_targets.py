@@ -10,11 +10,11 @@ import pytest
 from dkv_harness.cluster.access.exchange import Unanswered
 from dkv_harness.cluster.configuration import roster
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.load.clients.member_addresses import advertised
 from dkv_harness.load.clients.targets import (
     Access,
     NoCluster,
     NoneNamed,
-    advertised,
     find_access,
     find_target,
     of_master,
@@ -125,7 +125,7 @@ def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
         return {"node": node, "members": [{"id": f"n{number}", "rest": f"10.0.0.{number}:1"} for number in (2, 1)]}
 
     monkeypatch.setattr(Access, "get", get)
-    monkeypatch.setattr("dkv_harness.load.clients.targets._own_ips", lambda: {"10.0.0.1"})
+    monkeypatch.setattr("dkv_harness.load.clients.member_addresses._own_ips", lambda: {"10.0.0.1"})
     assert find_target("localhost:1", "", {}).addresses == (first, "10.0.0.2:1")
 
 
@@ -154,4 +154,4 @@ def test_a_host_that_is_no_member_is_used_as_given(
     assert target.run_dir is not None, "events need the run directory"
     for each in (target, of_master(target.for_workers(is_temporary=False), str(running), {})):
         assert each.addresses == (members if is_member else (host,))
-        assert (each.follows, each.is_balanced) == (is_member, not is_member)
+        assert (each.follows_members, each.is_balanced) == (is_member, not is_member)

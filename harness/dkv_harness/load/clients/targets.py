@@ -5,19 +5,14 @@ The nodes are those of ``--host``, else those that the testbed runs in its run d
 
 from __future__ import annotations
 
-import socket
 import ssl
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-import psutil
-
-from dkv.client.kernel.nodes import parse_address, parse_addresses
+from dkv.client.kernel.nodes import parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
@@ -25,6 +20,7 @@ from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exc
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
+from dkv_harness.load.clients.member_addresses import advertised, is_name_of
 from dkv_harness.load.clients.replies import document
 from dkv_harness.runtime.masking import hide
 
@@ -76,37 +72,40 @@ OPEN = Access()
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A cluster to put under load.
-
-    - ``source``: where the addresses came from, for messages.
-    - ``run_dir``: the testbed's run directory, if the testbed runs the cluster.
-    - ``follows``: whether membership changes are followed during the test. An explicit list of addresses is not.
-    - ``is_typed``: whether only a visitor of Locust's page has named the cluster, which therefore gets no token.
-    - ``conditions``: those of a testbed's cluster in words, such as "production, flush 2 ms".
-    - ``is_balanced``: whether raw users send each request to the next address, and never remember a leader.
-    - ``behind``: the members, if the only address is that of a balancer or another proxy.
-    - ``reaches_members``: whether those answer from here, so that they can be polled.
-    """
+    """A cluster to put under load."""
 
     addresses: tuple[str, ...]
+    """The addresses to which the users send their requests."""
     access: Access
     source: str
+    """Where the addresses came from, for messages."""
     run_dir: RunDir | None = None
-    follows: bool = False
-    is_typed: bool = False
+    """The testbed's run directory, if the testbed runs the cluster."""
+    follows_members: bool = False
+    """Whether nodes that join or leave during the test are added to ``addresses`` or removed. A given list is kept."""
+    is_from_visitor: bool = False
+    """Whether the host was typed into Locust's page without a login. Such a host gets no token."""
     conditions: str = ""
+    """The conditions of a testbed cluster as text, such as "production, flush 2 ms"."""
     is_balanced: bool = False
-    behind: tuple[str, ...] = ()
-    reaches_members: bool = True
+    """Whether users of the ``raw`` client send each request to the next address, and never remember a leader."""
+    members_behind_proxy: tuple[str, ...] = ()
+    """The members' own addresses, if the only one of ``addresses`` is that of a load balancer or another proxy."""
+    are_members_reachable: bool = True
+    """Whether ``members_behind_proxy`` answer from this machine, so that they can be polled."""
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
         """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
-        kind = "temporary" if is_temporary else "typed" if self.is_typed else "testbed" if self.run_dir else "named"
+        kind = "testbed" if self.run_dir else "named"
+        if is_temporary:
+            kind = "temporary"
+        elif self.is_from_visitor:
+            kind = "typed"
         return {
             "addresses": self.addresses,
             "kind": kind,
             "scheme": self.access.scheme,
-            "follows": self.follows,
+            "follows": self.follows_members,
             "is_balanced": self.is_balanced,
         }
 
@@ -118,39 +117,45 @@ NO_NODES = Target((), OPEN, "no cluster")
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
     """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
     if host:
-        target = _named(host, "--host", environ)
+        target = _target_at(host, "--host", environ)
         with suppress(NoneNamed):
-            if run_dir and set(target.behind or target.addresses) <= set(_started(run_dir)):
-                return _of_testbed(target, run_dir)
+            if run_dir and set(target.members_behind_proxy or target.addresses) <= set(_testbed_addresses(run_dir)):
+                return _with_testbed(target, run_dir)
         return replace(target, source=OTHER_CLUSTER) if run_dir else target
     try:
-        addresses = _started(run_dir)
+        addresses = _testbed_addresses(run_dir)
     except NoneNamed as error:
         if run_dir:
             raise NoCluster(str(error)) from None
         if environ.get(VARIABLE, "").strip():
-            return _named(environ[VARIABLE], VARIABLE, environ)
+            return _target_at(environ[VARIABLE], VARIABLE, environ)
         raise
-    directory = _directory(run_dir)
+    directory = _find_run_dir(run_dir)
     access = find_access(None, run_dir, environ)
-    return _of_testbed(Target(tuple(addresses), access, f"the run directory {directory.path}", follows=True), run_dir)
+    return _with_testbed(
+        Target(tuple(addresses), access, f"the run directory {directory.path}", follows_members=True), run_dir
+    )
 
 
-def _of_testbed(target: Target, run_dir: str | None) -> Target:
-    """Add what the testbed knows of its cluster. One with the settings of production would stand behind a balancer."""
-    roster = _running(run_dir)
+def _with_testbed(target: Target, run_dir: str | None) -> Target:
+    """Add the testbed's run directory and conditions to the target.
+
+    A cluster of ``up --production`` gets balanced requests, since a real one would have a load balancer.
+    """
+    roster = _running_roster(run_dir)
     is_balanced = target.is_balanced or roster.production
-    return replace(target, run_dir=_directory(run_dir), conditions=roster.conditions, is_balanced=is_balanced)
+    return replace(target, run_dir=_find_run_dir(run_dir), conditions=roster.conditions, is_balanced=is_balanced)
 
 
-def typed_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
+def visitors_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
     """Find the cluster of a host that a visitor of Locust's page has typed. Raises NoCluster."""
-    return replace(find_target(host, run_dir, {**environ, TOKEN_VARIABLE: ""}), is_typed=True)
+    return replace(find_target(host, run_dir, {**environ, TOKEN_VARIABLE: ""}), is_from_visitor=True)
 
 
-def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
+def _target_at(text: str, source: str, environ: Mapping[str, str]) -> Target:
+    """Return the cluster at the addresses in ``text``. A single address is asked for the other members."""
     access = find_access(text, None, environ)
-    addresses = _given(text, source)
+    addresses = _parsed_addresses(text, source)
     if len(addresses) > 1:
         return Target(tuple(addresses), access, source)
     (address,) = addresses
@@ -158,37 +163,13 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     members = advertised(reply)
     own = members.pop(str(reply.get("node")), address)
     others = tuple(members.values())
-    is_direct = own == address or _is_same(reply, own, access)
+    is_direct = own == address or _is_same_node(reply, own, access)
     if not is_name_of(address, own):
-        return Target((address,), access, source, is_balanced=True, behind=(own, *others), reaches_members=is_direct)
+        proxy = Target((address,), access, source, is_balanced=True)
+        return replace(proxy, members_behind_proxy=(own, *others), are_members_reachable=is_direct)
     # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
     first = own if is_direct else address
-    return Target(tuple(dict.fromkeys([first, *others])), access, source, follows=is_direct)
-
-
-def is_name_of(named: str, member: str) -> bool:
-    """Whether ``named`` is the address ``member`` under any name. Replies cannot tell, since a proxy passes them on."""
-    if named == member:
-        return True
-    named_url = urlsplit(f"//{named}")
-    member_url = urlsplit(f"//{member}")
-    if (named_url.port, named_url.path) != (member_url.port, member_url.path):
-        return False
-    ips = _resolved(named_url.hostname)
-    if any(ip_address(ip).is_loopback or ip_address(ip).is_unspecified for ip in ips):
-        ips |= _own_ips()  # A node of this machine may listen on all interfaces, and advertise any of them.
-    return not ips.isdisjoint(_resolved(member_url.hostname))
-
-
-def _resolved(host: str | None) -> set[str]:
-    try:
-        return {str(address[0]) for *_, address in socket.getaddrinfo(host, None)}
-    except (OSError, UnicodeError):
-        return set()
-
-
-def _own_ips() -> set[str]:
-    return {each.address for interface in psutil.net_if_addrs().values() for each in interface}
+    return Target(tuple(dict.fromkeys([first, *others])), access, source, follows_members=is_direct)
 
 
 def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
@@ -205,14 +186,14 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
         is_here = local_run_dir(description, run_dir) is not None
         access = find_access(None if is_here else f"{description['scheme']}://{addresses[0]}", run_dir, environ)
     is_balanced = description.get("is_balanced", False)
-    return Target(addresses, access, "the master", follows=description["follows"], is_balanced=is_balanced)
+    return Target(addresses, access, "the master", follows_members=description["follows"], is_balanced=is_balanced)
 
 
 def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir | None:
     """At a worker: return the run directory if the master's testbed cluster runs in it, on this machine."""
     with suppress(NoCluster):
-        if description["kind"] == "testbed" and set(description["addresses"]) <= set(_started(run_dir)):
-            return _directory(run_dir)
+        if description["kind"] == "testbed" and set(description["addresses"]) <= set(_testbed_addresses(run_dir)):
+            return _find_run_dir(run_dir)
     return None
 
 
@@ -225,9 +206,9 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
     token_file = environ.get(TOKEN_VARIABLE) or None
     ca = environ.get(CA_VARIABLE) or None
     if not host:
-        directory = _directory(run_dir)
-        token_file = token_file or _if_there(directory.root_token)
-        ca = ca or _if_there(directory.authority)
+        directory = _find_run_dir(run_dir)
+        token_file = token_file or _path_if_exists(directory.root_token)
+        ca = ca or _path_if_exists(directory.authority)
     try:
         token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
         hide(token or "")
@@ -240,30 +221,31 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
         raise NoCluster(f"DKV_TLS_CA: {error}") from error
 
 
-def _if_there(path: Path) -> str | None:
+def _path_if_exists(path: Path) -> str | None:
     return str(path) if path.exists() else None
 
 
-def _given(text: str, source: str) -> list[str]:
+def _parsed_addresses(text: str, source: str) -> list[str]:
     try:
         return parse_addresses(text)
     except ValueError as error:
         raise NoCluster(f"{source}: {error}") from error
 
 
-def _directory(run_dir: str | None) -> RunDir:
+def _find_run_dir(run_dir: str | None) -> RunDir:
     try:
         return find(run_dir or None)  # Locust passes "" for a flag that was not given.
     except HarnessError as error:
         raise NoCluster(str(error)) from error
 
 
-def _started(run_dir: str | None) -> list[str]:
-    return [node.rest for node in _running(run_dir).nodes]
+def _testbed_addresses(run_dir: str | None) -> list[str]:
+    return [node.rest for node in _running_roster(run_dir).nodes]
 
 
-def _running(run_dir: str | None) -> Roster:
-    directory = _directory(run_dir)
+def _running_roster(run_dir: str | None) -> Roster:
+    """Return the testbed's list of nodes. Raises NoneNamed if no cluster runs in the run directory."""
+    directory = _find_run_dir(run_dir)
     try:
         roster = directory.load()
     except HarnessError as error:
@@ -297,24 +279,8 @@ def _ask_for_members(address: str, access: Access) -> dict[str, Any]:
     return reply
 
 
-def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:
-    """Map member ids to addresses, given a reply to ``GET /nodes``; empty if the reply is not of the expected form.
-
-    If the ``known`` addresses are given, new members that do not vote yet are left out.
-    """
-    try:
-        members = [member for member in reply["members"] if member["rest"] and _serves(member, known)]
-        return {str(member["id"]): parse_address(member["rest"]) for member in members}
-    except (ValueError, KeyError, TypeError):
-        return {}
-
-
-def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
-    """Return whether a member should get requests. One that is not yet ``known`` is catching up until it votes."""
-    return known is None or member["rest"] in known or member.get("voter") is not False
-
-
-def _is_same(reply: Mapping[str, Any], address: str, access: Access) -> bool:
+def _is_same_node(reply: Mapping[str, Any], address: str, access: Access) -> bool:
+    """Whether ``address`` leads to the node that gave this reply to ``GET /nodes``."""
     try:
         other = access.get(address, "/nodes", ASK_S)
     except (Unanswered, UnicodeError):

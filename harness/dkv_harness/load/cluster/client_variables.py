@@ -10,7 +10,8 @@ from dkv_harness.cluster.access import applications
 from dkv_harness.cluster.applications.messages import Change
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target, is_name_of
+from dkv_harness.load.clients.member_addresses import is_name_of
+from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target
 
 
 class ClientVariables:
@@ -53,7 +54,12 @@ class ClientVariables:
     def warning(self, target: Target) -> str:
         """Return a warning if the user's ``DKV_NODES`` has no address of this cluster, or else ""."""
         named = self._named()
-        if not named or not target.addresses or _overlap(named, target.addresses + target.behind) or self.links(target):
+        if (
+            not named
+            or not target.addresses
+            or _overlap(named, target.addresses + target.members_behind_proxy)
+            or self.links(target)
+        ):
             return ""
         return (
             f"{VARIABLE} names {', '.join(named)}, and no node of {target.source}. So Client.from_env() does not reach "

@@ -24,6 +24,7 @@ from dkv_harness.cluster.crashes import Exits
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
+from dkv_harness.load.clients.member_addresses import advertised
 from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
 from dkv_harness.load.cluster import conditions, store_contents, traffic, usage
@@ -66,18 +67,18 @@ class DkvCluster(UnderLoad):
 
     @property
     def node_count(self) -> int:
-        return len(self._target.behind or self.addresses)
+        return len(self._target.members_behind_proxy or self.addresses)
 
     @property
     def proxy(self) -> str:
-        return self.addresses[0] if self._target.behind else ""
+        return self.addresses[0] if self._target.members_behind_proxy else ""
 
     @property
     def polled(self) -> tuple[str, ...]:
         """The addresses that each stand for one node. A balancer's answers would come from another node each time."""
-        if len(self._target.behind) <= 1:
+        if len(self._target.members_behind_proxy) <= 1:
             return self.addresses
-        return self._target.behind if self._target.reaches_members else ()
+        return self._target.members_behind_proxy if self._target.are_members_reachable else ()
 
     @property
     def run_dir(self) -> RunDir | None:
@@ -107,7 +108,7 @@ class DkvCluster(UnderLoad):
         shares_credentials = not self._is_typed(self._environment.host)  # A user may send them to its own host.
         self.description = target.for_workers(is_temporary=is_temporary)
         self.description |= {"links": self.links, "shares_credentials": shares_credentials}
-        if target.run_dir and not target.is_typed:
+        if target.run_dir and not target.is_from_visitor:
             self._variables.provide(target.addresses, target.run_dir if shares_credentials else None)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
@@ -116,7 +117,7 @@ class DkvCluster(UnderLoad):
         """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
         options = self._options
         if self._is_typed(host):
-            return targets.typed_target(host, options.dkv_run_dir, os.environ)
+            return targets.visitors_target(host, options.dkv_run_dir, os.environ)
         if self._is_from_page(host):
             host = self._own_urls[host]
         target = targets.find_target(host, options.dkv_run_dir, os.environ)
@@ -144,7 +145,7 @@ class DkvCluster(UnderLoad):
         self.is_balanced = target.is_balanced
         self.conditions = target.conditions
         listed = target.addresses if len(target.addresses) > 1 else ()  # A single one may be a load balancer.
-        self.redirects = None if target.follows else Redirects(listed, target.access)
+        self.redirects = None if target.follows_members else Redirects(listed, target.access)
         if target.addresses:
             self.nodes = Nodes(target.addresses, random.Random())
 
@@ -181,7 +182,7 @@ class DkvCluster(UnderLoad):
         if self.redirects and not self.redirects.has_asked:
             self._prepare_redirects(self.redirects)
         first = min(self.addresses, key=self._is_avoided)
-        if self._target.follows and not self._is_avoided(first):
+        if self._target.follows_members and not self._is_avoided(first):
             self._ask_for_members(first)
             self.health.check([node for node in self.addresses if node not in checked], self.access)
 
@@ -192,7 +193,7 @@ class DkvCluster(UnderLoad):
             redirects.identify(answering)
         if answering:
             with suppress(Unanswered):
-                redirects.search_ahead(targets.advertised(self.access.get(answering[0], "/nodes", ASK_S)))
+                redirects.search_ahead(advertised(self.access.get(answering[0], "/nodes", ASK_S)))
 
     def _is_avoided(self, address: str) -> bool:
         return self.health.is_avoided(address)
@@ -202,7 +203,7 @@ class DkvCluster(UnderLoad):
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
-        for rotation in count() if self._target.follows else ():
+        for rotation in count() if self._target.follows_members else ():
             gevent.sleep(FOLLOW_S)
             self._ask_for_members(self.nodes.leader or self.nodes.known[rotation % len(self.nodes)])
 
@@ -210,7 +211,7 @@ class DkvCluster(UnderLoad):
         """Adopt the members that the node at ``asked`` names, unless it is silent or no member itself."""
         old = self.nodes
         try:
-            members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S, self._kept), old.known).values())
+            members = list(advertised(self.access.get(asked, "/nodes", ASK_S, self._kept), old.known).values())
         except Unanswered:
             return
         if asked in members and set(members) != set(old.known):

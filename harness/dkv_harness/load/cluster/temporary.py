@@ -42,7 +42,7 @@ class Temporary:
                 raise NoCluster(f"the temporary cluster did not start: {error}") from error
             raise
         addresses = tuple(node.rest for node in plan.roster.nodes)
-        self.target = Target(addresses, OPEN, f"a temporary cluster in {run_dir.path}", run_dir, follows=True)
+        self.target = Target(addresses, OPEN, f"a temporary cluster in {run_dir.path}", run_dir, follows_members=True)
 
     def stop(self) -> None:
         """End the nodes and delete their data."""
