@@ -12,13 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 DRAWS = 20_000
+COUNTS = st.integers(1, 500) | st.integers(TABLE_RANKS - 2, 10**8)
 
 
-@given(
-    count=st.integers(1, 500) | st.integers(TABLE_RANKS - 2, 10**8),
-    exponent=st.floats(0, 100),
-    seed=st.integers(0, 2**32),
-)
+@given(count=COUNTS, exponent=st.floats(0, 100), seed=st.integers(0, 2**32))
 def test_ranks_are_within_bounds(count: int, exponent: float, seed: int) -> None:
     assert 0 <= Zipf(count, exponent).draw(random.Random(seed)) < count
 

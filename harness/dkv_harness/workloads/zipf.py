@@ -10,8 +10,8 @@ from itertools import accumulate
 TABLE_RANKS = 10_000
 """The ranks whose weights are summed in a table, which takes 320 kB and about a millisecond to build.
 
-A later rank ``k`` gets the integral of the weight from ``k - 1/2`` to ``k + 1/2``. That differs from its exact weight by
-a share of ``exponent * (exponent + 1) / (24 * k ** 2)``, which is less than a billionth for the default exponent.
+A later rank ``k`` gets the integral of the weight from ``k - 1/2`` to ``k + 1/2``. That differs from its exact weight
+by a share of ``exponent * (exponent + 1) / (24 * k ** 2)``, which is less than a billionth for the default exponent.
 """
 _TAIL_START = TABLE_RANKS + 0.5
 

@@ -25,6 +25,12 @@ def addresses(run_dir: RunDir, name: str) -> dict[str, str]:
     return change(run_dir, Change(name)).addresses
 
 
+def nodes_by_link(run_dir: RunDir) -> dict[str, str]:
+    """Map the addresses of all applications to the names of the members that they lead to."""
+    names = change(run_dir, Change()).applications
+    return {link: node for name in names for node, link in addresses(run_dir, name).items()}
+
+
 def check_name(name: str) -> None:
     if not APPLICATION.fits(name):
         raise UsageError(

@@ -16,6 +16,7 @@ from dkv.client.kernel.nodes import parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
+from dkv_harness.cluster.access import applications
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
@@ -93,6 +94,8 @@ class Target:
     """The members' own addresses, if the only one of ``addresses`` is that of a load balancer or another proxy."""
     are_members_reachable: bool = True
     """Whether ``members_behind_proxy`` answer from this machine, so that they can be polled."""
+    uses_links: bool = False
+    """Whether ``addresses`` are an application's links to the testbed's nodes, on which ``app-`` events act."""
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
         """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
@@ -118,10 +121,7 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
     """Find the cluster to test. Raises NoneNamed if none is named or running, and NoCluster for other problems."""
     if host:
         target = _target_at(host, "--host", environ)
-        with suppress(NoneNamed):
-            if run_dir and set(target.members_behind_proxy or target.addresses) <= set(_testbed_addresses(run_dir)):
-                return _with_testbed(target, run_dir)
-        return replace(target, source=OTHER_CLUSTER) if run_dir else target
+        return _matched_with_testbed(target, run_dir) if run_dir else target
     try:
         addresses = _testbed_addresses(run_dir)
     except NoneNamed as error:
@@ -132,9 +132,27 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
         raise
     directory = _find_run_dir(run_dir)
     access = find_access(None, run_dir, environ)
-    return _with_testbed(
-        Target(tuple(addresses), access, f"the run directory {directory.path}", follows_members=True), run_dir
-    )
+    target = Target(tuple(addresses), access, f"the run directory {directory.path}", follows_members=True)
+    return _with_testbed(target, run_dir)
+
+
+def _matched_with_testbed(target: Target, run_dir: str) -> Target:
+    """Add the testbed to the target of ``--host``, if its addresses lead to the nodes in that run directory."""
+    with suppress(NoneNamed):
+        if set(target.members_behind_proxy or target.addresses) <= set(_testbed_addresses(run_dir)):
+            return _with_testbed(target, run_dir)
+        if set(target.addresses) <= set(nodes_by_link(_find_run_dir(run_dir))):
+            # Like any client of that application, the users get its links to the nodes that join.
+            return _with_testbed(replace(target, uses_links=True, follows_members=True), run_dir)
+    return replace(target, source=OTHER_CLUSTER)
+
+
+def nodes_by_link(run_dir: RunDir) -> dict[str, str]:
+    """Map the addresses of the testbed's applications to the names of their nodes. Empty if the testbed cannot tell."""
+    try:
+        return applications.nodes_by_link(run_dir)
+    except HarnessError:
+        return {}
 
 
 def _with_testbed(target: Target, run_dir: str | None) -> Target:
@@ -191,9 +209,13 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
 
 def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir | None:
     """At a worker: return the run directory if the master's testbed cluster runs in it, on this machine."""
+    if description["kind"] != "testbed":
+        return None
     with suppress(NoCluster):
-        if description["kind"] == "testbed" and set(description["addresses"]) <= set(_testbed_addresses(run_dir)):
-            return _find_run_dir(run_dir)
+        directory = _find_run_dir(run_dir)
+        unknown = set(description["addresses"]) - set(_testbed_addresses(run_dir))
+        if not unknown or unknown <= set(nodes_by_link(directory)):
+            return directory
     return None
 
 

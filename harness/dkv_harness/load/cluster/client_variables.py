@@ -6,12 +6,9 @@ from collections.abc import MutableMapping, Sequence
 from contextlib import suppress
 
 from dkv.client.kernel.nodes import parse_addresses
-from dkv_harness.cluster.access import applications
-from dkv_harness.cluster.applications.messages import Change
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.member_addresses import is_name_of
-from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target
+from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIABLE, Target, nodes_by_link
 
 
 class ClientVariables:
@@ -45,21 +42,16 @@ class ClientVariables:
         named = self._named()
         if target.run_dir is None or not named or _overlap(named, target.addresses):
             return ()
-        with suppress(HarnessError):
-            for name in applications.change(target.run_dir, Change()).applications:
-                if _overlap(named, [*applications.addresses(target.run_dir, name).values()]):
-                    return named
-        return ()
+        return named if _overlap(named, [*nodes_by_link(target.run_dir)]) else ()
 
-    def warning(self, target: Target) -> str:
-        """Return a warning if the user's ``DKV_NODES`` has no address of this cluster, or else ""."""
+    def warning(self, target: Target, own_addresses: Sequence[str] = ()) -> str:
+        """Return a warning if the user's ``DKV_NODES`` has no address of this cluster, or else "".
+
+        ``own_addresses`` are those of the nodes, which the target lacks if it consists of an application's links.
+        """
         named = self._named()
-        if (
-            not named
-            or not target.addresses
-            or _overlap(named, target.addresses + target.members_behind_proxy)
-            or self.links(target)
-        ):
+        of_cluster = [*target.addresses, *target.members_behind_proxy, *own_addresses]
+        if not named or not target.addresses or _overlap(named, of_cluster) or self.links(target):
             return ""
         return (
             f"{VARIABLE} names {', '.join(named)}, and no node of {target.source}. So Client.from_env() does not reach "

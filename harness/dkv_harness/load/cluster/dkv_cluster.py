@@ -58,6 +58,8 @@ class DkvCluster(UnderLoad):
         self._kept = KeptConnections()
         """The connections of polls. A TLS handshake for each would delay the load, in Locust and in the nodes."""
         self._target = targets.NO_NODES
+        self._node_behind_link: dict[str, str] = {}
+        """If the load goes through an application's links: the node's own address for each link."""
         self._temporary: Temporary | None = None
         self._variables = ClientVariables(os.environ)
 
@@ -77,8 +79,12 @@ class DkvCluster(UnderLoad):
     def polled(self) -> tuple[str, ...]:
         """The addresses that each stand for one node. A balancer's answers would come from another node each time."""
         if len(self._target.members_behind_proxy) <= 1:
-            return self.addresses
+            return tuple(map(self._own_address, self.addresses))
         return self._target.members_behind_proxy if self._target.are_members_reachable else ()
+
+    def _own_address(self, address: str) -> str:
+        """Return the address at which a node is polled. Polls bypass an application's links, and so their faults."""
+        return self._node_behind_link.get(address, address)
 
     @property
     def run_dir(self) -> RunDir | None:
@@ -104,7 +110,7 @@ class DkvCluster(UnderLoad):
         self._adopt(target)
         is_temporary = self._temporary is not None and target is self._temporary.target
         self.links = () if host else self._variables.links(target)
-        self.other_cluster = self._variables.warning(target)
+        self.other_cluster = self._variables.warning(target, self.polled)
         shares_credentials = not self._is_typed(self._environment.host)  # A user may send them to its own host.
         self.description = target.for_workers(is_temporary=is_temporary)
         self.description |= {"links": self.links, "shares_credentials": shares_credentials}
@@ -148,6 +154,16 @@ class DkvCluster(UnderLoad):
         self.redirects = None if target.follows_members else Redirects(listed, target.access)
         if target.addresses:
             self.nodes = Nodes(target.addresses, random.Random())
+        self._node_behind_link = {}
+        self._learn_links()
+
+    def _learn_links(self) -> None:
+        """If the load goes through an application's links, find the node behind each of them."""
+        if self._target.uses_links and self.run_dir:
+            names_by_link = targets.nodes_by_link(self.run_dir)
+            own = {name: address for address, name in self.names().items() if address not in names_by_link}
+            self._node_behind_link |= {link: own.get(name, link) for link, name in names_by_link.items()}
+            self._names |= names_by_link
 
     def _use_described(self, description: Any) -> None:
         self._variables.withdraw()
@@ -218,6 +234,7 @@ class DkvCluster(UnderLoad):
             self.nodes = Nodes(members, random.Random())
             self.nodes.leader = old.leader if old.leader in members else None
             self.health.renew()
+            self._learn_links()
 
     def renew_routes(self) -> None:
         """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
@@ -299,6 +316,7 @@ class DkvCluster(UnderLoad):
 
     def watchers(self, address: str) -> int | None:
         path = usage.metrics_path(usage.WATCHERS)
+        address = self._own_address(address)
         with suppress(Unanswered):
             if address in self.polled:
                 return usage.watchers_in(self.access.read(address, path, conditions.STATUS_S, self._kept))
