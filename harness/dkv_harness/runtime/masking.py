@@ -28,6 +28,11 @@ _CREDENTIALS = (
 """The forms of a secret in any text. The first group stands before the secret, which is the second."""
 _ARGUMENTS = (re.compile(rf"({_NAME}=|{_FLAG} +(?!-)){_VALUE}"), re.compile(r"^([\w.-]+:)([^\s/]+)(?=@)"))
 """Further forms in a command. In a log, ``token=7`` would rather be a lock's fencing token."""
+_SETTINGS = (
+    re.compile(rf"""({_NAME}(?:=|["']: ?))(?!(?<=token=)\d+\b){_VALUE}"""),
+    re.compile(r"""((?i:authorization)["']?: ["']?Basic )([\w+/=]+)"""),
+)
+"""Further forms in an exception, which may quote a connection string, JSON or headers. ``token=7`` is left alone."""
 
 _hidden: dict[str, re.Pattern[str]] = {}
 
@@ -55,6 +60,14 @@ def masked(text: str) -> str:
     for secret in sorted(_hidden, key=len, reverse=True):
         text = _hidden[secret].sub(MASK, text)
     for form in _CREDENTIALS:
+        text = form.sub(rf"\1{MASK}", text)
+    return text
+
+
+def masked_message(text: str) -> str:
+    """Return the text of a user's exception without its secrets, including those that only their name reveals."""
+    text = masked(text)
+    for form in _SETTINGS:
         text = form.sub(rf"\1{MASK}", text)
     return text
 

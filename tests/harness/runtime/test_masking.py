@@ -65,3 +65,20 @@ def test_a_password_that_was_taken_for_a_port_is_masked() -> None:
 
 def test_a_fencing_token_in_a_log_stays() -> None:
     assert masking.masked("granted token=17") == "granted token=17"
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("no login with user=ann password=hunter2 host=db", "no login with user=ann password=*** host=db"),
+        ("no login with PASSWORD=123456", "no login with PASSWORD=***"),
+        ('refused {"api_key": "open sesame", "n": 1}', 'refused {"api_key": ***, "n": 1}'),
+        ("sent {'X-Auth-Token': 'sesame'}", "sent {'X-Auth-Token': ***}"),
+        ("sent {'Authorization': 'Basic YW5uOmh1bnRlcjI='}", "sent {'Authorization': 'Basic ***'}"),
+        ("refused by https://ann:hunter2@bank", "refused by https://ann:***@bank"),
+        ("fenced off at token=7", "fenced off at token=7"),
+        ("invalid token: expired", "invalid token: expired"),
+    ],
+)
+def test_an_exceptions_text_loses_the_values_of_settings_that_are_named_like_secrets(text: str, shown: str) -> None:
+    assert masking.masked_message(text) == shown

@@ -174,6 +174,15 @@ def test_the_texts_of_failures_are_masked_and_limited():
     assert r"own0 first failed with RuntimeError: https://ann:***@db\nxxx" in "".join(verdict.figures("", ()))
 
 
+@pytest.mark.parametrize("kind", [Exception, RuntimeError])
+def test_a_password_in_a_connection_string_is_in_neither_the_code_nor_the_text_of_a_failure(kind):
+    error = kind("no login with password=hunter2 " + "x" * replies.CODE_CHARACTERS_MAX)
+    code = replies.code_of(error, None)
+    text = replies.message_of(error, code)
+    assert "password=*** " in text
+    assert "hunter2" not in code + text
+
+
 @pytest.mark.parametrize(("silent_s", "is_warned"), [(0.5, False), (9, True)])
 def test_a_silent_class_is_named_with_the_remedy(silent_s, is_warned):
     verdict = verdict_of(change=lambda worker: worker.users.update(w=Users(silent_classes=[("Ear", silent_s)])))

@@ -18,7 +18,7 @@ from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv.protocol import invitations
 from dkv_harness.load.clients import fleet_rows, open_files
-from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.masking import masked_message
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"
@@ -133,7 +133,7 @@ def failure(status: int, body: bytes | None, error: BaseException | None, *, mut
 def code_of(exception: object, response: Any) -> str:
     """Return the error code of any request that Locust counts as failed. It is never empty."""
     if isinstance(exception, str) or type(exception).__name__ in ("CatchResponseError", "Exception"):
-        return masked(str(exception))[:CODE_CHARACTERS_MAX] or "FAILED"
+        return masked_message(str(exception))[:CODE_CHARACTERS_MAX] or "FAILED"
     if open_files.MESSAGE in str(exception):
         return NO_FILES
     if isinstance(exception, DkvError):
@@ -144,7 +144,7 @@ def code_of(exception: object, response: Any) -> str:
 
 def message_of(exception: object, code: str) -> str:
     """Return the text of a failure with this code, masked and cut to length; "" if the code says as much."""
-    text = masked(str(exception)).strip().encode(errors="backslashreplace").decode()
+    text = masked_message(str(exception)).strip().encode(errors="backslashreplace").decode()
     if text == code or code.startswith("HTTP_"):
         return ""
     return text if len(text) <= MESSAGE_CHARACTERS_MAX else f"{text[: MESSAGE_CHARACTERS_MAX - 1]}…"
