@@ -43,6 +43,7 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--users", metavar="N", help="A closed loop with this many users. Skips the search for the maximum throughput."
 )
+@click.option("--system", metavar="NAME", help="The store to measure, such as etcd. [default: dkv]")
 @production_option
 @click.option("--node-command", metavar="COMMAND", help="The command that starts a node, such as another build's.")
 @click.option(

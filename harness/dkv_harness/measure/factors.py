@@ -16,12 +16,13 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.configuration import layout
 from dkv_harness.cluster.configuration.conditions import parse_cpu, parse_delay
 from dkv_harness.cluster.configuration.roster import NODES_MAX
-from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.load.options import flags
 from dkv_harness.results import wording
 from dkv_harness.runtime import linux
 from dkv_harness.runtime.masking import hide_arguments, masked
+from dkv_harness.systems import registry
 
 VALUES_MAX = 12
 """The most values of a curve. They take half an hour, and more would not fit a plot's axis."""
@@ -34,6 +35,12 @@ RATE_FLAG = "--dkv-rate"
 USERS_FLAG = "--users"
 
 _ANSWERS = {"no": False, "off": False, "false": False, "yes": True, "on": True, "true": True}
+
+
+def _system(text: str) -> str:
+    if text != DKV:
+        registry.find(text)
+    return text
 
 
 def _nodes(text: str) -> int:
@@ -126,6 +133,7 @@ FACTORS = {
     "cpu": Factor("cpu", parse_cpu, "CPU limit of each node, in cores"),
     "rate": Factor(RATE_FLAG, _rate, "offered requests per second"),
     "users": Factor(USERS_FLAG, _users),
+    "system": Factor("system", _system),
     "production": Factor("production", _production),
     "node-command": Factor("node_command", _node_command),
 }
@@ -188,9 +196,20 @@ def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: in
         chosen = dict(zip(factors, reversed(texts), strict=True))
         options = _options({**fixed, **chosen})
         spec = ClusterSpec.of({**options, "port_offset": port_offset})
+        _check_fits(spec)
         load_flags = {option: value for option, value in options.items() if option.startswith("--")}
         variants.append(Variant(tuple(factors[name][text] for name, text in chosen.items()), spec, load_flags))
     return variants
+
+
+def _check_fits(spec: ClusterSpec) -> None:
+    """Raise UsageError if another system would run without an option that its row claims."""
+    if spec.system == DKV:
+        return
+    spec.check_fits(spec.system)
+    if spec.node_command:
+        raise UsageError(f"node-command is for dkv, not for {spec.system}")
+    registry.check_count(spec.system, registry.find(spec.system), spec.count)
 
 
 def _values(name: str, listed: str, count_max: int) -> dict[str, Value]:

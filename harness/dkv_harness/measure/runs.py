@@ -13,14 +13,14 @@ import signal
 import socket
 import subprocess
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import msgspec
 
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
 from dkv_harness.cluster.processes.process import die_with_parent, module_command, without_settings
 from dkv_harness.errors import HarnessError, Undecided, UsageError, describe_exit
 from dkv_harness.load.options.flags import NEEDS_KV_USER, NeedsKvUser
@@ -86,19 +86,15 @@ async def run(
 ) -> Result:
     """Return the record that Locust has kept in ``folder``, passed or not. Raises HarnessError if it has kept none."""
     run_dir = RunDir(folder / CLUSTER)
-    system = DkvSystem(run_dir, spec)
-    words = [*words, "--headless", "--only-summary", "--dkv-run-dir", str(run_dir.path), "--dkv-out", str(folder)]
-    try:
-        await system.start()
+    cluster = _dkv_cluster if spec.system == DKV else _other_cluster
+    async with cluster(spec, run_dir) as (flags, variables):
+        words = [*words, "--headless", "--only-summary", *flags, "--dkv-out", str(folder)]
         (folder / OUTPUT_FOLDER).mkdir()
-        code = await _locust(words, _variables_of(system), folder / LOG, expected_s, on_step)
-    finally:
-        with suppress(OSError):  # It stays if Locust has written to it.
-            (folder / OUTPUT_FOLDER).rmdir()
-        await system.stop()
-        run_dir.mask_commands()
-        for private in (run_dir.secrets, *run_dir.path.glob("nodes/*/data")):
-            shutil.rmtree(private, ignore_errors=True)
+        try:
+            code = await _locust(words, variables, folder / LOG, expected_s, on_step)
+        finally:
+            with suppress(OSError):  # It stays if Locust has written to it.
+                (folder / OUTPUT_FOLDER).rmdir()
     if not (folder / recording.RESULT).exists():
         if code == NeedsKvUser.EXIT_CODE:
             shutil.rmtree(folder)
@@ -113,6 +109,30 @@ async def run(
     if code == 0:
         shutil.rmtree(run_dir.path, ignore_errors=True)
     return kept.results[0]
+
+
+@asynccontextmanager
+async def _dkv_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
+    """Run dkv's nodes within a block, which gets the flags and the variables that lead Locust to them."""
+    system = DkvSystem(run_dir, spec)
+    try:
+        await system.start()
+        yield ["--dkv-run-dir", str(run_dir.path)], _variables_of(system)
+    finally:
+        await system.stop()
+        run_dir.mask_commands()
+        for private in (run_dir.secrets, *run_dir.path.glob("nodes/*/data")):
+            shutil.rmtree(private, ignore_errors=True)
+
+
+@asynccontextmanager
+async def _other_cluster(spec: ClusterSpec, run_dir: RunDir) -> AsyncIterator[tuple[list[str], dict[str, str]]]:
+    """Let Locust start another system's nodes. ``TMPDIR`` puts their data on the same disk as that of dkv's nodes."""
+    run_dir.path.mkdir(parents=True)
+    try:
+        yield [f"--dkv-system={spec.system}", f"--dkv-nodes={spec.count}"], {"TMPDIR": str(run_dir.path.absolute())}
+    finally:
+        shutil.rmtree(run_dir.path, ignore_errors=True)
 
 
 def _variables_of(system: DkvSystem) -> dict[str, str]:

@@ -189,3 +189,14 @@ def test_measure_varies_the_fleets_size(tmp_path):
         for row in csv.DictReader(file):
             assert float(row["event_1_stall_ms_of_flag"]) > 500
             assert float(row["node_memory_mib"]) > 10
+
+
+@needs_etcd
+def test_measure_runs_the_fleet_on_dkv_and_on_etcd(tmp_path):
+    options = ("--vary", "system=dkv,etcd", "--users", "2", "--nodes", "1", "--rounds", "1", "--out", "curve")
+    code, told = run(tmp_path, *HARNESS, "measure", *options, "--", "FleetUser", "-t", "3s", "--processes=0")
+    assert code == 0, told
+    for system in ("dkv", "etcd"):
+        assert re.search(rf"^flag +{system} +\d", told, re.MULTILINE), told
+        assert f"{system}: 1 node" in (tmp_path / f"curve/system-{system}/round-1/locust.log").read_text()
+    assert "JSON gateway" in told
