@@ -136,3 +136,15 @@ def test_a_shape_has_the_classs_settings_and_the_flags_rate():
 def test_a_wrong_attribute_is_refused_by_its_name(name, value):
     with pytest.raises(ValueError, match=rf"Mine\.{name} is .*: expected a"):
         shape_of(SimpleNamespace(__name__="Mine", **SETTINGS | {name: value}), "t", None)
+
+
+def test_a_key_outlives_its_ttl_only_if_it_was_written_and_its_removal_could_be_seen():
+    expiries = Expiries(10)
+    for key in ("stays", "expires", "refused"):
+        expiries.sent(key, 0)
+    expiries.acknowledged("stays")
+    expiries.acknowledged("expires")
+    expiries.removed("expires", 11)
+    assert expiries.outlived_s(15) == [5]
+    expiries.interrupted()
+    assert expiries.outlived_s(15) == []

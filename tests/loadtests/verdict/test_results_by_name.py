@@ -210,6 +210,13 @@ def test_too_many_instances_for_a_process_are_a_warning():
     assert "use --processes 4" in next(blind_spots.of_instances(1000, 2)).text
 
 
+def test_keys_that_have_long_outlived_their_ttl_at_the_end_are_a_warning():
+    assert not [*blind_spots.of_expiries([-5, 0.5])]
+    (caveat,) = blind_spots.of_expiries([-5, 0.5, 4, 12])
+    assert "lacks 2 keys" in caveat.text
+    assert "up to 12.0 s" in caveat.text
+
+
 def test_an_event_that_is_left_out_is_a_kept_warning():
     happened = replace(RESTART, windows=[*RESTART.windows, EventWindow("add", left_out="no joins")])
     (warning,) = judge(ledger_of(), happened, plan_of("", "listed")).result.warnings

@@ -142,6 +142,13 @@ def test_changes_that_never_arrive_fail_the_test_and_count_as_a_stall(one_node, 
     assert (code, result["terms"]) == (1, {"flag.stall<1s": False, "failures=0": False}), told
 
 
+def test_dead_keys_that_are_still_there_long_after_their_ttl_are_a_warning(testbed, tmp_path):
+    testbed.up(1)
+    words = events(testbed, "at 2s pause all; at 11s resume all")  # TTLs do not run while no node does.
+    _, told, result = locust(tmp_path, *words, settings="ttl_s = 6; contenders = 0")
+    assert any("the row expiry lacks" in warning["text"] for warning in result["warnings"]), told
+
+
 def test_a_pause_of_a_node_without_watchers_is_a_warning(testbed, tmp_path):
     testbed.up(3)
     _, told, result = locust(tmp_path, *events(testbed, "roll n3; at 9s pause n3; resume all"))

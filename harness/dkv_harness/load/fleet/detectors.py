@@ -171,15 +171,32 @@ class Expiries:
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
         self._sent_s: dict[str, float] = {}
+        self._awaited: set[str] = set()
+        """Those of ``_sent_s`` that were certainly written, and whose removal the watch must deliver."""
 
     def sent(self, key: str, now_s: float) -> None:
         """Note a key just before it is sent. Its TTL cannot begin earlier."""
         self._sent_s[key] = now_s
         if len(self._sent_s) > DEAD_KEYS_MAX:
-            del self._sent_s[next(iter(self._sent_s))]
+            oldest = next(iter(self._sent_s))
+            del self._sent_s[oldest]
+            self._awaited.discard(oldest)
+
+    def acknowledged(self, key: str) -> None:
+        if key in self._sent_s:
+            self._awaited.add(key)
+
+    def interrupted(self) -> None:
+        """Note that the watch has announced a gap, in which any key may have been removed."""
+        self._awaited.clear()
+
+    def outlived_s(self, now_s: float) -> list[float]:
+        """Return for each key that is still there how long ago its TTL ended, which is negative if it has not."""
+        return [now_s - self._sent_s[key] - self._ttl_s for key in self._awaited]
 
     def removed(self, key: str, now_s: float) -> list[Report]:
         if key not in self._sent_s:
             return []
+        self._awaited.discard(key)
         outlived_s = now_s - self._sent_s.pop(key) - self._ttl_s
         return [Report(EXPIRY, max(0.0, outlived_s), EXPIRED_EARLY if outlived_s < -EARLY_S else "")]

@@ -56,6 +56,8 @@ class Fleets:
         self._instances: defaultdict[Shape, list[Instance]] = defaultdict(list)
         self._leaderships: defaultdict[Shape, Leadership] = defaultdict(Leadership)
         self._last_waits: list[Wait] | None = None
+        self.outlived_s: list[float] = []
+        """After ``freeze_waits``: by how much each dead instance's key that was still there had outlived its TTL."""
 
     def start_writer(self, user: Any, tasks: Group) -> None:
         """Start the writer of a user class. It goes straight to the nodes, since it is no part of the application."""
@@ -95,6 +97,7 @@ class Fleets:
     def freeze_waits(self) -> None:
         """Keep the present ``waits``, before Locust stops the instances."""
         self._last_waits = self.waits()
+        self.outlived_s = [each for writer in self._writers for each in writer.expiries.outlived_s(CLOCK.now_s())]
 
     def _since(self) -> Iterator[tuple[str, float]]:
         for writer in self._writers:

@@ -30,7 +30,7 @@ class Writer:
         self._shape = shape
         self._new_store = new_store
         self._report = report
-        self._expiries = Expiries(shape.ttl_s)
+        self.expiries = Expiries(shape.ttl_s)
         self._due_s: dict[str, float] = {}
         """For each series: when the first change that is not yet acknowledged was due, or will be."""
 
@@ -72,9 +72,10 @@ class Writer:
             for number in count():
                 key = f"{shape.dead_peers}{number}"
                 sent_s = CLOCK.now_s()
-                self._expiries.sent(key, sent_s)
+                self.expiries.sent(key, sent_s)
                 try:
                     store.write_expiring(key, ADDRESS, shape.ttl_s)
+                    self.expiries.acknowledged(key)
                 except Failed as failure:
                     self._report([Report(WRITE, CLOCK.now_s() - sent_s, failure.code)])
                 sleep(shape.death_period_s)
@@ -82,12 +83,13 @@ class Writer:
     def _watch_expiries(self) -> None:
         def on_change(key: str, value: str | None, revision: int) -> None:
             if value is None:
-                self._report(self._expiries.removed(key, CLOCK.now_s()))
+                self._report(self.expiries.removed(key, CLOCK.now_s()))
 
         with closing(self._new_store()) as store:
             while True:
                 try:
                     store.follow(self._shape.dead_peers, lambda: None, on_change)
                 except Failed as failure:
+                    self.expiries.interrupted()
                     self._report([Report(EXPIRY, 0.0, failure.code)])
                 sleep(RETRY_S)

@@ -44,7 +44,7 @@ from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
-from dkv_harness.load.verdict import differences, screen
+from dkv_harness.load.verdict import blind_spots, differences, screen
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
@@ -452,6 +452,8 @@ class CoordinatingRun(Run):
             yield Caveat(masked(self.cluster.other_cluster), (Affects.EVENTS,))
         if self.plan.has_fleet and self.foreign and self.foreign.adapter.fleet_warning:
             yield Caveat(self.foreign.adapter.fleet_warning)
+        if self.fleets:
+            yield from blind_spots.of_expiries(self.fleets.outlived_s)
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""

@@ -17,6 +17,8 @@ so beyond this the last one waits several times as long for Locust as for the st
 """
 SILENCE_S_MIN = 2.0
 """A user that is silent for less is probably waiting for an ordinary answer."""
+OUTLIVED_S_MIN = 3.0
+"""A key that has outlived its TTL by less is probably about to expire."""
 WATCHERS_AGE_S_MAX = 3
 """An older count of a node's watchers may be from before the previous event."""
 _HIDDEN_FAULTS = ("pause", "isolate")
@@ -31,6 +33,16 @@ def of_instances(instances: int, processes: int) -> Iterator[Caveat]:
             f"one Locust process ran {each:,} instances, which take each change in turn, so flag and deploy are partly "
             f"Locust's own delay; use --processes {math.ceil(instances / INSTANCES_MAX)}, on free cores",
             (Affects.LATENCY,),
+        )
+
+
+def of_expiries(outlived_s: Sequence[float]) -> Iterator[Caveat]:
+    """Warn of dead instances' keys that had not expired at the end. Otherwise the slowest expiries would go unseen."""
+    late_s = [each for each in outlived_s if each >= OUTLIVED_S_MIN]
+    if late_s:
+        yield Caveat(
+            f"the row expiry lacks {counted(len(late_s), 'key')} that had not expired at the test's end, up to "
+            f"{max(late_s):.1f} s after the TTL; a longer test (-t) shows when they expire"
         )
 
 

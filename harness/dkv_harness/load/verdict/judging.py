@@ -72,7 +72,7 @@ class Happened:
     """The nodes' names by their addresses."""
     faults: Sequence[causes.Fault] = ()
     caveats: Sequence[Caveat] = ()
-    """Warnings on how the users reach the cluster."""
+    """Warnings on how the users reach the cluster, and on what a fleet could not measure."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
