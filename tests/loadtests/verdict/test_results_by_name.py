@@ -91,6 +91,22 @@ def test_a_lost_lock_fails_unless_a_requirement_allows_it(required, causes):
     assert verdict_of(*lost, required=required).causes == causes
 
 
+@pytest.mark.parametrize("has_fleet", [True, False])
+@pytest.mark.parametrize("required", ["lock.failures=0", "FLEET registration.failures<1%", "lock.stall<1s"])
+def test_a_limit_on_losses_holds_without_any_request_of_that_name_only_for_a_fleet(required, has_fleet):
+    plan = replace(plan_of(required, "listed"), has_fleet=has_fleet)
+    verdict = judge(ledger_of(required=required), RESTART, plan)
+    assert verdict.held is has_fleet
+    assert not any("was not tested" in text for text in verdict.warnings)
+
+
+def test_the_time_without_a_leader_after_a_loss_is_the_locks_stall():
+    lost = [(5.5, 0, "FLEET", "lock", "LOCK_LOST"), (7.5, 2, "FLEET", "lock", "")]
+    plan = replace(plan_of("lock.stall<1s,lock.failures<2", "listed"), has_fleet=True)
+    verdict = judge(ledger_of(*lost), RESTART, plan)
+    assert [finding.value for finding in verdict.findings] == [2, 1]
+
+
 def test_an_expiry_is_no_stall_and_no_part_of_the_overall_latency():
     verdict = verdict_of((9, 3, "FLEET", "expiry", ""), required="stall<1s,max<1s,expiry.max<1s")
     assert [finding.held for finding in verdict.findings] == [True, True, False]

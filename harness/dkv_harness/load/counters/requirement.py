@@ -175,6 +175,8 @@ def judge(
     seconds: float,
     costs: Sequence[Cost] = (),
     nodes: causes.Nodes | None = None,
+    *,
+    has_fleet: bool = False,
 ) -> list[Finding]:
     """Evaluate each term. ``seconds`` is the length of the measured interval.
 
@@ -182,13 +184,21 @@ def judge(
     """
     findings = []
     for term in terms:
+        if_silent = 0 if has_fleet and is_about_losses(term) else None
         if term.measure in (CPU, MEMORY):
             findings.append(_of_nodes(term, nodes or {}))
         elif term.event is None:
-            findings.append(Finding(term, _value(term, latencies, seconds)))
+            value = _value(term, latencies, seconds)
+            findings.append(Finding(term, if_silent if value is None else value))
         else:
-            findings.append(_of_events(term, costs))
+            findings.append(_of_events(term, costs, if_silent))
     return findings
+
+
+def is_about_losses(term: Term) -> bool:
+    """Whether a term limits a fleet's lost registrations or locks. Without any request of that name, none was lost."""
+    names = {spelling for name in fleet_rows.OF_LOSSES for spelling in spellings(name, fleet_rows.METHOD)}
+    return term.measure in (FAILURES, STALL) and term.name in names
 
 
 def _of_nodes(term: Term, nodes: causes.Nodes) -> Finding:
@@ -212,13 +222,21 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
     return [finding for finding in found if finding.value is not None and not finding.held]
 
 
-def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
-    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST."""
+def _of_events(term: Term, costs: Sequence[Cost], if_silent: float | None) -> Finding:
+    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST.
+
+    ``if_silent`` is the value of a window in which the term has nothing to measure.
+    """
+
+    def value_in(cost: Cost) -> float | None:
+        value = of_event(term, cost)
+        return if_silent if value is None and not cost.window.left_out else value
+
     if incomplete := _incomplete_row(term, costs):
         return Finding(term, None, f", since requests of {incomplete} were discarded")
     if term.event != EACH_EVENT:
-        return Finding(term, of_event(term, costs[term.event or 0]))
-    each = [Finding(term, of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
+        return Finding(term, value_in(costs[term.event or 0]))
+    each = [Finding(term, value_in(cost), f" in event {number}") for number, cost in enumerate(costs)]
     each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
     if term.name:  # A rare name need not come in each window.
         each = [found for found in each if found.value is not None] or each

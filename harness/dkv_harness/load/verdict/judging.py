@@ -83,7 +83,9 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if plan.finds_limit:
         findings = limit.findings(happened.steps, plan.terms)
     else:
-        findings = requirement.judge(plan.terms, window.latencies, window.seconds, costs, window.nodes)
+        findings = requirement.judge(
+            plan.terms, window.latencies, window.seconds, costs, window.nodes, has_fleet=plan.has_fleet
+        )
         earlier = _missed_at_list_end(ledger, happened.events, plan)
         findings = [earlier.get(finding.term, finding) if finding.held else finding for finding in findings]
     reasons = [*happened.troubles, *_of_events(measured, costs, happened, plan)]
@@ -102,7 +104,8 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     of_load = {each.text: Caveat(each.text, each.affects) for each in found if not each.fails}
     caveats = [*(Caveat(text) for text in happened.unapplied if text not in of_load), *of_load.values()]
     caveats += _about(fault_warnings(happened.faults))
-    caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
+    of_requests = [each for each in findings if not (plan.has_fleet and requirement.is_about_losses(each.term))]
+    caveats += _about(doubts.of_terms(of_requests, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
     caveats += _of_blind_spots(measured, happened)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
