@@ -13,9 +13,10 @@ from dkv_harness.load.counters.window import MESSAGES_MAX
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart, page
-from dkv_harness.load.verdict import blind_spots, failures
+from dkv_harness.load.verdict import blind_spots, failures, profile_text
 from dkv_harness.load.verdict.judging import judge
 from dkv_harness.load.verdict.verdict import Cause
+from dkv_harness.results.causes import NodeProfile, Profile
 from dkv_harness.results.event_costs import EventWindow
 
 from tests.loadtests.verdict.plans import RESTART, plan_of
@@ -128,6 +129,13 @@ def test_the_key_value_users_get_no_results_by_name():
     ledger = ledger_of(routes=[("POST", "kv:get"), ("POST", "kv:set")])
     verdict = judge(ledger, RESTART, plan_of("", "listed"))
     assert "by name" not in page.section(ledger.timeline, verdict.costs) + "".join(verdict.table(0))
+
+
+@pytest.mark.parametrize(("routes", "is_shown"), [(FLEET, True), ([("POST", "kv:get"), ("POST", "kv:set")], False)])
+def test_the_terminal_shows_the_busiest_nodes_memory_except_for_the_key_value_users(routes, is_shown):
+    profile = Profile(nodes={"n1": NodeProfile(cpu=0.3, memory_bytes=50 << 20)})
+    result = msgspec.structs.replace(verdict_of(routes=routes).result, profile=profile)
+    assert ("memory 50 MiB" in profile_text.terminal_lines(result)[-1].text) is is_shown
 
 
 def test_at_most_six_names_are_shown_and_as_text():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.results import causes, wording
+from dkv_harness.results import causes, stalls_by_name, wording
 from dkv_harness.results.causes import Limiter, NodeProfile, Profile
 from dkv_harness.results.record import Result
 
@@ -18,7 +18,10 @@ def terminal_lines(result: Result) -> list[Line]:
         found += lines(Rank.FIGURES, unseen(profile))
     elif profile.nodes:
         name, node = causes.busiest_node(profile.nodes)
-        known = [f"{title} {text}" for title, text in _cells(node).items() if text != wording.NOTHING]
+        cells = _cells(node)
+        if not stalls_by_name.are_worth_showing(result.names):  # dkv's key-value users keep the shorter summary.
+            del cells["memory"]
+        known = [f"{title} {text}" for title, text in cells.items() if text != wording.NOTHING]
         found += lines(Rank.NODES, f"busiest node {name}: {', '.join(known)}")
     return found
 
