@@ -162,7 +162,8 @@ def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Threshold
     )
     paired = compare(a, as_first, rng, thresholds).rows
     both = f"{first} → {second}"
-    rows = [replace(row, system=both, verdict=Change.REDEFINED) for row in (*paired, *_stalls_by_name(a, b))]
+    by_name = [_with_warnings(row, Affects.EVENTS, a, b) for row in _stalls_by_name(a, b)]
+    rows = [replace(row, system=both, verdict=Change.REDEFINED) for row in (*paired, *by_name)]
     warnings = [*_of_run("A", a), *_of_run("B", b)]
     if differ := _differences(_comparable_settings(a), _comparable_settings(b)):
         warnings.insert(0, f"Different settings: {differ}.")

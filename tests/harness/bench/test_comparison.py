@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -12,6 +13,7 @@ from dkv_harness.bench import comparison, machine
 from dkv_harness.bench.changes import Thresholds
 from dkv_harness.bench.comparison import Change, Comparison, compare, text
 from dkv_harness.results.measurements import Figure, Loop, Sample
+from dkv_harness.results.record import Affects, Caveat, EventResult, Requests, Result
 from dkv_harness.results.recording import Recording
 
 from dkv.errors import CompareExit
@@ -108,6 +110,17 @@ def test_an_older_cpu_limiter_is_another_setting(conditions: str, limiter: str |
     found = compare(before, run("b", conditions=conditions, cpu_limiter="signals"), Random(1))
     assert (found.exit_code == CompareExit.FINE) is is_judged
     assert ("CPU limiter cgroup → signals" in found.undecided) is not is_judged
+
+
+def test_two_systems_stalls_by_name_are_not_judged_and_are_marked_where_a_warning_affects_them() -> None:
+    def run_of(system: str, *warnings: Caveat) -> Recording:
+        event = EventResult("kill leader", stalls_ms={"flag": 30, "write": 20})
+        result = Result(duration_s=5, all=Requests(), events=(event,), warnings=warnings)
+        return replace(run(system, tuple(each for each in BASE if each.system == system)), results=(result,))
+
+    found = compare(run_of("dkv"), run_of("etcd", Caveat("the machine was busy", (Affects.EVENTS,))), Random(1))
+    rows = [(row.name, row.verdict, row.warned) for row in found.rows if row.what.startswith("event 1")]
+    assert rows == [("flag", Change.REDEFINED, ("B",)), ("write", Change.REDEFINED, ("B",))]
 
 
 def test_two_rounds_are_not_judged() -> None:
