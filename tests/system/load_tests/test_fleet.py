@@ -6,13 +6,16 @@ import re
 import shlex
 import shutil
 import sys
+from urllib.error import URLError
+from urllib.parse import urlencode
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from dkv.client import Client
 from tests.free_ports import free_pair
 from tests.paths import ROOT
-from tests.system.locust_command import AFTER, LOCUST, run
+from tests.system.locust_command import AFTER, LOCUST, run, started, wait
 from tests.system.testbed import PATIENCE_S
 
 pytestmark = pytest.mark.slow
@@ -96,6 +99,31 @@ def test_host_names_the_fleets_cluster_beside_a_running_one_and_its_keys_expire_
         assert (code, "10 changes per second" in told) == (0, True), told
         assert there.count("load-fleet/") >= 6
         assert beside.count("load-fleet/") == keys_beside
+
+
+def test_the_page_shows_each_fleets_size_and_its_latency_by_name(one_node, tmp_path):
+    def ask(path, **form):
+        try:
+            with build_opener(ProxyHandler({})).open(url + path, urlencode(form).encode() or None, PATIENCE_S) as reply:
+                return reply.read().decode()
+        except URLError:
+            return ""
+
+    def wait_until_shown(text):
+        wait(lambda: text in ask("/dkv/section"))
+
+    (tmp_path / "locustfile.py").write_text(FLEET)
+    port, _ = free_pair()
+    url = f"http://127.0.0.1:{port}"
+    words = (f"--dkv-run-dir={one_node.run_dir.path}", "--web-host=127.0.0.1", f"--web-port={port}")
+    with started(tmp_path, *LOCUST, *words, f"--dkv-timeout={PATIENCE_S}"):
+        wait(lambda: ask("/"))
+        for size in (5, 3):
+            ask("/swarm", user_count=size, spawn_rate=size)
+            wait_until_shown(f"under a fleet of {size} instances")
+            wait_until_shown("Longest latency by name")
+            assert ask("/stop", now=1) or ask("/stop")  # Older versions of Locust take a GET.
+            wait_until_shown("PASSED")
 
 
 @pytest.mark.parametrize(
