@@ -15,7 +15,7 @@ from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.window import Window
-from dkv_harness.load.events import quiet
+from dkv_harness.load.events import fleet_start, quiet
 from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
@@ -79,6 +79,8 @@ class Course:
                 "dkv: --dkv-events begins when all users have been spawned; a higher spawn rate (-r) shortens the wait"
             )
             self._wait_spawned()
+            if plan.has_fleet:
+                self._wait_fleet_started()
             self._wait_quiet(began_s := self._begin())
             self._carry_out(began_s)
         elif not self._rates.wait_until_ready():
@@ -128,6 +130,16 @@ class Course:
         until_s = time.monotonic() + READY_S
         while workers and workers.spawning and time.monotonic() < until_s:
             sleep(SHARE_S)
+
+    def _wait_fleet_started(self) -> None:
+        run = self._run
+        until_s = time.monotonic() + fleet_start.START_S_MAX
+        while time.monotonic() < until_s:
+            sleep(fleet_start.BEHIND_S_MAX)  # Users that were just spawned have no instance yet.
+            run.collect()
+            if fleet_start.is_over(run.ledger.users.values()):
+                return
+        run.say(f"dkv: the fleet is still behind after {fleet_start.START_S_MAX:g} s; the events begin anyway")
 
     def _may_lower(self) -> bool:
         """Whether the rate is the default, and nobody relies on it: the run is neither gated nor kept."""
