@@ -104,8 +104,8 @@ class Testbed:
         finals: list[Event] = []
         addresses = self.addresses
         for process, address in enumerate(addresses):
-            with Client([address], PATIENCE_S, history=finals.append, process=process) as client:
-                for key in load.keys:
+            for key in load.keys:  # From its second call on, a client would also read at other members.
+                with Client([address], PATIENCE_S, history=finals.append, process=process) as client:
                     client.get_row(key)
         return judge(Record(load.events, finals, self.digests()))
 

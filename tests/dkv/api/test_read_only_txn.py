@@ -7,7 +7,7 @@ import pytest
 from dkv.api.routes import txn
 from dkv.store.contract import elsewhere
 from tests.dkv.api.real_store import at_latest_level
-from tests.dkv.api.test_pipelining import Groups
+from tests.dkv.api.scripted_groups import Groups
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["lane"])]
 

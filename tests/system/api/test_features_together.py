@@ -201,6 +201,15 @@ def watches(client, key, value):
         assert next(iter(events)).kind == "delete"
 
 
+def mirrors(client, key, value):
+    client.set(f"{key}/old", value)
+    with client.mirror(f"{key}/") as mirror:
+        loaded = mirror.snapshot()
+        client.set(f"{key}/new", value)
+        assert dict(loaded) == {f"{key}/old": value}
+        assert dict(mirror.wait(loaded, timeout=PATIENCE_S)) == {f"{key}/old": value, f"{key}/new": value}
+
+
 def watches_by_command(dkv, key, value):
     scan = dkv.client.scan(key)
     assert not list(scan)
@@ -305,6 +314,7 @@ OPERATIONS = {
     "incr, wait, count, ls": Operation(counting, counting_by_command),
     "txn": Operation(transactions, transactions_by_command),
     "watch": Operation(watches, watches_by_command),
+    "mirror": Operation(mirrors, None),
     "lock, election": Operation(locks, locks_by_command, has_value=False),
     "ephemeral": Operation(ephemeral_keys, None),
     "unlock": Operation(unlocking, unlocking_by_command, has_value=False, is_for_admins=True),

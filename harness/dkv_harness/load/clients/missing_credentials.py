@@ -6,12 +6,11 @@ not see the token.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection
 
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.load.clients.replies import Response
-from dkv_harness.load.clients.targets import TOKEN_VARIABLE, Access
+from dkv_harness.load.clients.targets import Access
 
 COUNT = "missing credentials"
 """The key under which a ``Window`` counts such requests."""
@@ -29,9 +28,7 @@ def is_cause(exception: object, response: object, url: object, nodes: Collection
 
 
 def advice(access: Access, run_dir: RunDir | None) -> str:
-    """Say what the cluster requires, and where that is."""
-    if os.environ.get(TOKEN_VARIABLE):  # As under ``measure``, whose files are gone when this is read.
-        run_dir = None
+    """Say what the cluster requires, and where that is. Without ``run_dir``, the advice names the variables."""
     needed = []
     if access.tls:
         needed.append(f"the CA certificate in {run_dir.authority if run_dir else '$DKV_TLS_CA'}")

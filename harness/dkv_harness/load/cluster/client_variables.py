@@ -58,6 +58,9 @@ class ClientVariables:
             f"the cluster that is measured and gets the events; unset {VARIABLE} if it should"
         )
 
+    def is_set_by_user(self, name: str) -> bool:
+        return self._is_set(name) and name not in self._own
+
     def _named(self) -> tuple[str, ...]:
         with suppress(ValueError):  # ``from_env`` reports that.
             if self._is_set(VARIABLE):

@@ -90,6 +90,10 @@ class DkvCluster(UnderLoad):
     def run_dir(self) -> RunDir | None:
         return self._target.run_dir
 
+    @property
+    def run_dir_of_credentials(self) -> RunDir | None:
+        return None if self._variables.is_set_by_user(targets.TOKEN_VARIABLE) else self.run_dir
+
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
         options = self._options
         self._variables.withdraw()

@@ -100,6 +100,14 @@ class UnderLoad(ABC):
     def run_dir(self) -> RunDir | None:
         """The run directory, if the testbed runs the cluster."""
 
+    @property
+    def run_dir_of_credentials(self) -> RunDir | None:
+        """The run directory, unless the credentials were named by variables.
+
+        ``measure`` names them so, and deletes its files before a user reads its output.
+        """
+        return self.run_dir
+
     def aim(self, events: Sequence[Event], *, may_start: bool = True) -> str | None:
         """Find or start the cluster, and learn which of its nodes serve. Raises NoCluster.
 

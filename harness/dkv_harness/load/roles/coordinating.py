@@ -463,7 +463,7 @@ class CoordinatingRun(Run):
         self._failures_judged = self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         if verdict.window.counts[missing_credentials.COUNT]:
-            advice = missing_credentials.advice(self.access, self.cluster.run_dir)
+            advice = missing_credentials.advice(self.access, self.cluster.run_dir_of_credentials)
             verdict = replace(verdict, caveats=[*verdict.caveats, Caveat(advice)])
         lines = summary.of_test(self, verdict, rate_varies=self._edits.rate_varies)
         crash_log = summary.of_first_crash(self, self._events.seen().crashes)
