@@ -1,9 +1,11 @@
-"""Decides how long a new node stays unready in a cluster with an intended size. It does no I/O.
+"""Decides how long a new node fails ``/readyz`` under ``--cluster-size``. It does no I/O.
 
-An auto-scaling group stops the next host as soon as the new one is ready. A replaced host may still be a voter, in a
-sharded cluster for a minute, so that stop could cost a majority. The new node therefore waits until every group can
-lose any one host. It does not wait for what the cluster will not repair by itself, and it gives up if the repair makes
-no progress.
+An auto-scaling group stops the next host as soon as the new node is ready. But the node of the replaced host may still
+be a voter, in a sharded cluster for a minute, so the next stop could cost a group its majority. The new node therefore
+waits until every group can lose any one host. Two rules keep it from waiting forever:
+
+- ``groups_at_risk`` counts a group only if a change of its voters is due. Otherwise waiting would not help.
+- ``RepairProgress`` records when those changes last advanced, so that the node can give up if they stall.
 """
 
 from __future__ import annotations
@@ -16,49 +18,65 @@ from dkv.placement.table import Placement, Table
 from dkv.slots import HOME
 
 VOTERS_MIN: Final = 3
-"""A group with fewer voters can never lose one."""
+"""A group with fewer voters loses its majority with any one of them, so no node waits for it."""
 
 
-def groups_at_risk(table: Table, reports: Mapping[str, NodeReport], size: int) -> list[int]:
-    """Return the groups that cannot lose a host now, but may after a removal or a move that is due.
+def groups_at_risk(table: Table, reports: Mapping[str, NodeReport], cluster_size: int) -> list[int]:
+    """Return the groups that cannot lose a host now, and whose voters are about to change.
 
-    ``table`` must have the current voters of the home group. ``size`` is their intended number.
+    ``table`` must have the current voters of the home group (group 1). ``cluster_size`` is their intended number.
     """
-    members = len(table.groups[HOME].replicas)
-    led = newest(reports.values())
-    fit = {node for node, report in reports.items() if report.is_fit}
-    found = []
+    member_count = len(table.groups[HOME].replicas)
+    has_surplus_member = member_count > cluster_size
+    group_reports = newest(reports.values())
+    usable_nodes = {node for node, report in reports.items() if report.is_fit}
+    at_risk = []
     for group, placement in sorted(table.groups.items()):
-        wanted = members if group == HOME else min(members, table.settings.replicas)
-        will_change = members > size or placement.is_changing or len(placement.replicas) < wanted
-        if wanted >= VOTERS_MIN and will_change and not _can_lose_one(placement, led.get(group), fit):
-            found.append(group)
-    return found
+        intended_count = member_count if group == HOME else min(member_count, table.settings.replicas)
+        if intended_count < VOTERS_MIN:
+            continue
+        lacks_replica = len(placement.replicas) < intended_count
+        is_change_due = has_surplus_member or lacks_replica or placement.is_changing
+        if is_change_due and not _can_lose_a_host(placement, group_reports.get(group), usable_nodes):
+            at_risk.append(group)
+    return at_risk
 
 
-def _can_lose_one(placement: Placement, report: GroupReport | None, fit: set[str]) -> bool:
-    """During a change the answer is no, because Raft may need a majority of both the old and the new voters."""
-    if report is None or placement.is_changing or set(report.voters) != set(placement.replicas):
+def _can_lose_a_host(placement: Placement, report: GroupReport | None, usable_nodes: set[str]) -> bool:
+    """Whether the group's healthy voters are still a majority without any one of them.
+
+    ``report`` is None if no leader has reported on the group. A voter is healthy if it has caught up and is among the
+    ``usable_nodes``: those that have answered, have disk space, and are neither stopping nor leaving.
+    """
+    if report is None:
         return False
-    healthy = fit & {report.leader, *report.heirs}
-    return 2 * (len(healthy) - 1) > len(report.voters)
+    if placement.is_changing or set(report.voters) != set(placement.replicas):
+        return False  # Raft may need a majority of both the old and the new voters.
+    caught_up = {report.leader, *report.heirs}
+    remaining_count = len(caught_up & usable_nodes) - 1
+    return 2 * remaining_count > len(report.voters)
 
 
 class RepairProgress:
-    """``last_at`` is when a group last got other voters, or a new replica more data. Starting over does not count."""
+    """Records in ``last_at`` when the replacement of voters last made progress.
+
+    Progress is a set of voters that a group has not had before, or a new replica that holds more data than ever before.
+    So a change that fails and starts over is no progress.
+    """
 
     def __init__(self, now: float) -> None:
         self.last_at = now
-        self._voter_sets: set[tuple[int, frozenset[str]]] = set()
-        self._furthest: dict[tuple[str, int], tuple[int, int]] = {}
+        self._seen_voter_sets: set[tuple[int, frozenset[str]]] = set()
+        self._highest_positions: dict[tuple[str, int], tuple[int, int]] = {}
+        """For each node and group, the highest position reported in ``NodeReport.new_replicas``."""
 
     def observe(self, reports: Mapping[str, NodeReport], now: float) -> None:
         voter_sets = {(group, frozenset(report.voters)) for group, report in newest(reports.values()).items()}
-        if not voter_sets <= self._voter_sets:
-            self._voter_sets |= voter_sets
+        if not voter_sets <= self._seen_voter_sets:
+            self._seen_voter_sets |= voter_sets
             self.last_at = now
         for node, report in reports.items():
             for group, position in report.new_replicas.items():
-                if position > self._furthest.get((node, group), (0, 0)):
-                    self._furthest[node, group] = position
+                if position > self._highest_positions.get((node, group), (0, 0)):
+                    self._highest_positions[node, group] = position
                     self.last_at = now
