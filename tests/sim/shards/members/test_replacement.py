@@ -108,6 +108,32 @@ def test_a_node_that_goes_while_gossip_is_split_gets_no_vote_from_the_next_leade
     world.run(plot)
 
 
+def test_a_leaving_node_gets_no_vote_back_if_the_leader_dies_between_taking_its_vote_and_its_row():
+    world = world_of(4, cluster_size=3)
+
+    async def plot():
+        world.gossip.with_other_key.add(N4)
+        host = world.processes[N1].host
+        remove_voter = host.remove_voter
+
+        async def remove_voter_and_hang(group, node, deadline):
+            await remove_voter(group, node, deadline)
+            await asyncio.Event().wait()
+
+        host.remove_voter = remove_voter_and_hang
+        leaving = asyncio.ensure_future(world.commands.leave(N4, 30))
+        await world.within(5, lambda: N4 not in world.voters, "n4 keeps its vote")
+        await asyncio.sleep(0.1)
+        await kill(world, N1)
+        for _ in range(100):
+            await asyncio.sleep(0.1)
+            assert N4 not in world.voters
+        await leaving
+        assert not is_member(world, N4)
+
+    world.run(plot)
+
+
 def test_a_sharded_cluster_demotes_no_node():
     world = world_of(3, 3, cluster_size=3)
 
