@@ -19,10 +19,16 @@ from dkv.placement.reports import NodeReport
 from dkv.placement.successor import Candidate
 from dkv.raft.contracts import NodeId
 from dkv.raft.replica import Replica
+from dkv.raft.status import ReplicaStatus
 from dkv.runtime.clock import Clock
 
 ASK_S: Final = 0.3
 """How long a leader waits for its followers' answers. A healthy node takes one or two round trips."""
+
+REPLY_S: Final = 0.2
+"""A follower that is too distant to answer in time still counts as answering if Raft has a reply as recent as this. It
+is two heartbeats, and less than ``ASK_S``, so a node that froze before the question does not count.
+"""
 
 
 class Answer(NamedTuple):
@@ -30,6 +36,10 @@ class Answer(NamedTuple):
 
     failed_checks: Collection[str] | None = None
     report: NodeReport | None = None
+
+    @property
+    def has_arrived(self) -> bool:
+        return self.failed_checks is not None or self.report is not None
 
     @property
     def is_ready(self) -> bool:
@@ -80,18 +90,25 @@ class Followers:
     def candidates(
         self, replica: Replica[Any], nodes: Collection[NodeId], answers: Mapping[NodeId, Answer]
     ) -> list[Candidate]:
-        """Describe the ``nodes`` as successors in the replica's group, in the given order."""
-        caught_up = replica.status().caught_up
-        return [self._candidate(node, answers.get(node, Answer()), is_caught_up=node in caught_up) for node in nodes]
+        """Describe the ``nodes`` as successors in the replica's group.
 
-    def _candidate(self, node: NodeId, answer: Answer, *, is_caught_up: bool) -> Candidate:
+        They keep their order, except that those whose answer is missing come last.
+        """
+        status = replica.status()
+        pairs = [(node, answers.get(node, Answer())) for node in nodes]
+        pairs.sort(key=lambda pair: not pair[1].has_arrived)
+        return [self._candidate(node, answer, status) for node, answer in pairs]
+
+    def _candidate(self, node: NodeId, answer: Answer, status: ReplicaStatus) -> Candidate:
+        peer = status.peers.get(node)
+        has_replied = peer is not None and peer.answered_within(REPLY_S) and self.is_up(node)
         failed = answer.failed_checks or ()
         report = answer.report or NodeReport("", True, {}, {})
         return Candidate(
             node,
-            has_answered=answer != Answer(),
+            has_answered=answer.has_arrived or has_replied,
             is_staying="running" not in failed and not self.membership.is_being_removed(node),
-            is_caught_up=is_caught_up,
+            is_caught_up=node in status.caught_up,
             has_disk_space="disk" not in failed and report.is_fit,  # A report does not say why a node is unfit.
             cut_links=len(report.cut),
             is_steady=not (report.is_slow or report.had_cut_link or node in self.unstable()),

@@ -254,6 +254,31 @@ def test_a_leader_that_is_short_of_disk_waits_for_a_follower_that_is_ready(condi
     world.run(plot)
 
 
+@pytest.mark.parametrize("groups", [1, 2])
+@pytest.mark.parametrize("condition", ["healthy", "low disk", "lagging"])
+def test_a_stopping_leader_takes_a_distant_follower_only_if_the_near_one_is_poor(groups, condition):
+    world = world_of(3, groups)
+
+    async def plot():
+        leader = world.leader(groups).me
+        near, distant = sorted(world.voters - {leader})
+        make_poor(world, distant, "too distant to answer")
+        make_poor(world, near, condition)
+        if condition == "lagging":
+            world.processes[near].host.deliver = without_raft_messages(world.processes[near].host)
+        await asyncio.sleep(1.2)
+        await world.call(leader, lambda at, deadline: at.begin_stop(), 5)
+        assert world.leader(groups).me == (near if condition == "healthy" else distant)
+
+    world.run(plot)
+
+
+def without_raft_messages(host):
+    """Return a ``deliver`` with which the node answers requests for reports, but its log stands still."""
+    deliver = host.deliver
+    return lambda sender, group, body: deliver(sender, group, body) if group in host.channels else None
+
+
 def test_a_stopping_leader_of_several_groups_waits_only_once_for_a_frozen_follower():
     world = world_of(3, 3)
 

@@ -240,7 +240,8 @@ class MembersWorld(World):
         """A REST request from one node to another."""
         node = node_at(rest)
         timeout_s = asyncio.get_running_loop().until(deadline)
-        if not self.links.are_connected(sender, node):
+        added_trip_s = sum(self.links.added_delays_s.get(link, 0.0) for link in ((sender, node), (node, sender)))
+        if not self.links.are_connected(sender, node) or added_trip_s > timeout_s:
             await asyncio.sleep(timeout_s)
             raise Timeout(f"{node} did not answer.")
         await asyncio.sleep(self.links.delay_s() + self.links.added_delays_s.get((sender, node), 0.0))
