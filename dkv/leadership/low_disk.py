@@ -23,15 +23,15 @@ POLL_INTERVAL_S: Final = 0.5
 """The interval at which the leader checks its disk."""
 
 LOW_DISK_S: Final = 1.0
-"""How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
+"""How long a leader's disk must be nearly full before a transfer: a checkpoint may be just about to free space."""
 
 TENURE_S: Final = 5.0
-"""The minimum time that a node leads before it hands over because of its disk. Without it, the leadership would pass
+"""The minimum time that a node leads before a transfer because of its disk. Without it, the leadership would pass
 round and round when all disks are filling up.
 """
 
 ASK_AGAIN_S: Final = 5.0
-"""The pause before the next attempt to hand over, after no other voter had free space or the transfer failed."""
+"""The pause before the next attempt, after no other voter had free space or the transfer failed."""
 
 log = logging.getLogger(__name__)
 

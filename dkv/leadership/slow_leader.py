@@ -30,6 +30,7 @@ from dkv.leadership.slowness import (
     SlownessDetector,
     SlowTransfer,
 )
+from dkv.leadership.transfers import TRANSFER_S
 from dkv.net.frames import LINK_GROUP
 from dkv.net.peers import Peers
 from dkv.raft.contracts import GroupId, NodeId
@@ -53,9 +54,6 @@ CALM_FACTOR: Final = 5
 """A node that leads nothing samples this many times less often while it is calm. Waking is most of an idle node's
 cost.
 """
-
-TRANSFER_S: Final = 2.0
-"""The timeout for a transfer, which gives up by itself after an election timeout."""
 
 _decode: Final[Callable[[bytes], Notice]] = msgspec.msgpack.Decoder(Notice).decode
 
