@@ -25,11 +25,6 @@ from dkv.runtime.clock import Clock
 ASK_S: Final = 0.3
 """How long a leader waits for its followers' answers. A healthy node takes one or two round trips."""
 
-REPLY_S: Final = 0.2
-"""A follower that is too distant to answer in time still counts as answering if Raft has a reply as recent as this. It
-is two heartbeats, and less than ``ASK_S``, so a node that froze before the question does not count.
-"""
-
 
 class Answer(NamedTuple):
     """The checks of ``/readyz`` that a node fails, and its report. Each is None if it did not arrive in time."""
@@ -100,8 +95,9 @@ class Followers:
         return [self._candidate(node, answer, status) for node, answer in pairs]
 
     def _candidate(self, node: NodeId, answer: Answer, status: ReplicaStatus) -> Candidate:
+        # A distant follower's answers come too late, but a reply in Raft during the wait shows that it has not frozen.
         peer = status.peers.get(node)
-        has_replied = peer is not None and peer.answered_within(REPLY_S) and self.is_up(node)
+        has_replied = peer is not None and peer.answered_within(ASK_S) and self.is_up(node)
         failed = answer.failed_checks or ()
         report = answer.report or NodeReport("", True, {}, {})
         return Candidate(

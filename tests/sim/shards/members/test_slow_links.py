@@ -1,48 +1,21 @@
 """Leaders on links that are too slow for their load, and on links that keep failing."""
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 
-from dkv.errors import DkvError, Timeout
-from dkv.kv.commands import Command, Op
+from dkv.errors import Timeout
 from dkv.placement import flapping
 from dkv.slots import HOME
 from tests.sim.shards.members.slow_links import SlowLinksWorld
 from tests.sim.shards.members.steps import N1, N2, N3, kill, links_between, world_of
+from tests.sim.shards.members.writers import load, write
 
 pytestmark = [pytest.mark.plain, pytest.mark.slow]
 
 
 def slow_world(groups=1, **more):
     return world_of(3, groups, new_world=SlowLinksWorld, checkpoint_entries=100_000, **more)
-
-
-async def write(world, size_bytes, timeout_s=5, group=HOME):
-    """Return whether an entry of this size was committed. It changes no key, so no model needs to know."""
-    command = Command(Op.CLOCK, value="v" * size_bytes)
-    with suppress(DkvError):
-        if (leader := world.leader(group)) is not None:
-            store = leader.sharding.routing.local[group].store
-            await world.call(leader.me, lambda _, deadline: store.write([command], deadline=deadline), timeout_s)
-            return True
-    return False
-
-
-def load(world, writers, size_bytes, timeout_s=5, group=HOME, pause_s=1):
-    """Start writers that run until the world ends. The returned list gets the time of each success."""
-    done = []
-
-    async def keep_writing():
-        while True:
-            if await write(world, size_bytes, timeout_s, group):
-                done.append(world.clock.time)
-            await asyncio.sleep(pause_s)
-
-    for _ in range(writers):
-        world.spawn(keep_writing())
-    return done
 
 
 def resignations(world):

@@ -18,6 +18,7 @@ from dkv.sharding.reconciler import Report
 from dkv.slots import HOME
 from tests.sim.shards.members.slow_links import SlowLinksWorld
 from tests.sim.shards.members.steps import N1, N2, N3, N4, N5, links_between, world_of
+from tests.sim.shards.members.writers import load
 from tests.sim.shards.storage import DiskFault
 
 pytestmark = [pytest.mark.plain, pytest.mark.slow]
@@ -266,9 +267,25 @@ def test_a_stopping_leader_takes_a_distant_follower_only_if_the_near_one_is_poor
         make_poor(world, near, condition)
         if condition == "lagging":
             world.processes[near].host.deliver = without_raft_messages(world.processes[near].host)
+        load(world, 4, 10, group=groups, pause_s=0.02)  # An idle follower replies too seldom.
         await asyncio.sleep(1.2)
         await world.call(leader, lambda at, deadline: at.begin_stop(), 5)
         assert world.leader(groups).me == (near if condition == "healthy" else distant)
+
+    world.run(plot)
+
+
+def test_a_stopping_leader_prefers_a_follower_that_is_short_of_disk_to_one_that_has_just_frozen():
+    world = world_of(3)
+
+    async def plot():
+        make_poor(world, N2, "low disk")
+        load(world, 4, 10, pause_s=0.02)
+        await asyncio.sleep(1)
+        world.processes[N3].loop.is_paused = True
+        await asyncio.sleep(0.02)
+        await world.call(N1, lambda at, deadline: at.begin_stop(), 5)
+        assert world.leader(HOME).me == N2
 
     world.run(plot)
 
