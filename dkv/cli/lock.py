@@ -17,10 +17,10 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
+from queue import Empty, SimpleQueue
 from typing import Final
 
 import click
@@ -33,6 +33,9 @@ from dkv.client.requests import arguments
 from dkv.client.requests.advice import WAIT_LONGER
 from dkv.errors import Locked, LockLost
 from dkv.runtime.command_line import Time
+
+SIGNAL_POLL_S: Final = 0.25
+"""Python handles a signal that arrives just before a wait only after that wait. So no wait lasts longer than this."""
 
 PASSED_ON: Final = (
     signal.SIGTERM,
@@ -180,7 +183,8 @@ class Run:
         self._stage = Stage.WAITING
         self._noted: list[int] = []
         self._is_started = False
-        self._is_over = threading.Event()
+        self._endings: SimpleQueue[None] = SimpleQueue()
+        """Gets an item when ``hold`` must return. A signal handler that sets a ``threading.Event`` could deadlock."""
 
     @contextmanager
     def watched(self) -> Iterator[None]:
@@ -230,8 +234,10 @@ class Run:
         """Print the token, and hold the lock until a signal arrives or the lock is lost."""
         self._stage = Stage.HOLDING
         options.say(str(lock.token), {"name": lock.name, "token": lock.token})
-        self._is_over.wait()
-        return 0
+        while True:
+            with suppress(Empty):
+                self._endings.get(timeout=SIGNAL_POLL_S)
+                return 0
 
     def take_signal(self, number: int) -> None:
         """Handle a signal: pass it to the command, or stop waiting for the lock, or stop holding it."""
@@ -242,11 +248,11 @@ class Run:
         elif self._stage is Stage.WAITING:
             raise SystemExit(BY_SIGNAL + number)
         else:
-            self._is_over.set()
+            self._endings.put(None)
 
     def end(self) -> None:
         """Make the watchdog terminate whatever still runs, because the lock is lost or about to be released."""
-        self._is_over.set()
+        self._endings.put(None)
         if self._channel is not None:
             with suppress(OSError):
                 self._channel.socket.shutdown(socket.SHUT_WR)
