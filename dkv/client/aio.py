@@ -374,7 +374,7 @@ class AsyncClient(Configured):
         return await self._run(calls.remove(name), None, timeout)
 
     async def transfer(self, name: str | None = None, *, timeout: Duration = CHANGE_TIMEOUT_S) -> Any:
-        """Transfer the leadership to the node ``name``, or by default to the most up-to-date one."""
+        """Transfer the leadership to the node ``name``, or by default to the best follower."""
         return await self._run(calls.transfer(name), None, timeout)
 
     async def shards(self, *, figures: bool = False) -> dict[str, Any]:

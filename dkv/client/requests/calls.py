@@ -380,7 +380,7 @@ def remove(name: str) -> Call[Any]:
 
 
 def transfer(name: str | None) -> Call[Any]:
-    """``POST /leader``: transfer the leadership to the node ``name``, or for None to the most up-to-date one."""
+    """``POST /leader``: transfer the leadership to the node ``name``, or for None to the best follower."""
     target = None if name is None else arguments.text("name", name)
     return _administration(_post("/leader", _slim({"target": target})))
 

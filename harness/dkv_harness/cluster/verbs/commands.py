@@ -192,7 +192,7 @@ CHANGES = (
         "transfer",
         "n2",
         "Transfer leadership to another node. NAME may be a role, such as follower. "
-        "The default is the most up-to-date follower.",
+        "The default is the best follower.",
         arguments=((), (NAME_OR_ROLE,)),
         run=lambda cluster, name=None: membership.transfer(cluster, name),
         clicks=(1,),

@@ -375,7 +375,7 @@ class DkvSystem(Supervised):
         return 0
 
     async def transfer(self, name: str | None) -> None:
-        """Transfer leadership to this node, or with None to the most up-to-date follower."""
+        """Transfer leadership to this node, or with None to the best follower."""
         await self._change(membership.transfer, name)
 
     async def _change(self, verb: Callable[..., list[str]], whom: Any) -> None:
