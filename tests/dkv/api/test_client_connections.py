@@ -39,6 +39,7 @@ CALLS = {
         lambda client: client.txn().then(Set("a", "2")).commit(),
     ],
     "watch": [lambda client: client.watch()],
+    "mirror": [lambda client: client.mirror()],
     "lock": [
         lambda client: client.lock("l", ttl=60),
         lambda client: client.lock("l", timeout=0),
