@@ -34,6 +34,7 @@ class NodeChoice:
         self._nodes = nodes
         self._probes = probes
         self._at_leader = call.at_leader
+        self._only_leader_serves = call.at_leader and not call.follower_may_serve
         self.only = only
         self.slot: int | None = None
         """The slot by which the call is routed, once the cluster is known to be sharded."""
@@ -264,7 +265,7 @@ class NodeChoice:
         # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
         is_current = is_newest and (attempt.elections == nodes.elections or nodes.leader is None)
         may_have_forwarded = attempt.is_forwarded or self.needs_forwarding(attempt.node)
-        leads = self._at_leader and is_current and not may_have_forwarded
+        leads = self._only_leader_serves and is_current and not may_have_forwarded
         nodes.answered(attempt.node, at_leader=leads, slot=self.slot, kind=self._kind)
         if leads and self._failed and self.slot is None and nodes.is_unreachable(self._failed[-1]):
             self._probes.want_confirmation(attempt.node, now)

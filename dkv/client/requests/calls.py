@@ -122,6 +122,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     """
     hedge_s: float = math.inf
     """Behind a load balancer, the call is sent again after this time without an answer (``kernel.hedging``)."""
+    follower_may_serve: bool = False
+    """It is sent to the leader, but a follower may serve it too. So its reply does not show who leads."""
     starts_lease: bool = False
     """It asks for a lock or sets an ephemeral key, so the client will need the cluster for long (``kernel.probes``)."""
     is_release: bool = False
@@ -342,6 +344,7 @@ def txn(
         resendable=bool(id) or not mutation,
         has_ids=bool(id),
         at_leader=True,
+        follower_may_serve=not mutation,
         routed_by=_first_key(sent["then"] or sent["compare"] or ()),
         kind=Kind.BATCH,
         f="txn",

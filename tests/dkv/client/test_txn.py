@@ -207,3 +207,11 @@ def test_a_transaction_has_an_id_only_if_a_branch_writes_and_is_retried_either_w
     with Client(node.address) as client:
         assert client.txn().then(Get("a")).otherwise(otherwise).commit().succeeded
     assert ["id" in seen.command for seen in node.seen] == [has_id] * 2
+
+
+@pytest.mark.parametrize(("command", "shows_leader"), [(Get("a"), False), (Delete("a"), True)])
+def test_only_the_reply_to_a_transaction_that_writes_shows_who_leads(node, command, shows_leader):
+    node.script = [Answer(body={"succeeded": True, "replies": [TEXT]})]
+    with Client(node.address) as client:
+        client.txn().then(command).commit()
+        assert (client._session.nodes.leader == node.address) == shows_leader
