@@ -19,6 +19,7 @@ from dkv.api.exchange import (
     FETCH_SITE,
     HOST,
     KEEPS_TOKEN,
+    MORE,
     ORIGIN,
     PING,
     REQUEST_ID,
@@ -34,7 +35,7 @@ KEPT_S: Final = 600
 """How long a browser may cache the answer to a preflight request. Some browsers allow no longer."""
 
 _METHOD: Final = "Access-Control-Request-Method"
-_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", PING, TIMEOUT, REQUEST_ID))
+_ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", MORE, PING, TIMEOUT, REQUEST_ID))
 _EXPOSED_HEADERS: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
     "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-More, X-DKV-Node, X-DKV-Ping, X-DKV-Read-Here, X-DKV-Revision, "

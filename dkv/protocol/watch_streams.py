@@ -15,7 +15,9 @@ PING_HEADER: Final = "X-DKV-Ping"
 """In a request, ``1`` asks for pings. In a reply it has the seconds between two pings, if the node sends them."""
 
 MORE_HEADER: Final = "X-DKV-More"
-"""In a reply, ``1`` says that events have the field ``more`` unless they end their revision."""
+"""In a reply, ``1`` says that events have the field ``more`` unless they end their revision. In a request it asks for
+that even if the events are relayed from another node.
+"""
 
 PING: Final = b":"
 LEADERLESS_PING: Final = b": no leader"

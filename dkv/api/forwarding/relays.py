@@ -12,9 +12,9 @@ from collections.abc import AsyncGenerator
 from contextlib import ExitStack, closing
 from typing import Final
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, FORWARDED_FOR, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, FORWARDED_FOR, MORE, Exchange
 from dkv.api.forwarding.peer_calls import Egress
-from dkv.client.requests.protocol import Request
+from dkv.client.requests.protocol import Reply, Request
 from dkv.client.transport.dialling import not_connected
 from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.stream_aio import Stream
@@ -33,12 +33,16 @@ _ID: Final = b"id: "
 
 
 class Relay:
-    """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``."""
+    """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``.
+
+    If it ``needs_more``, it takes no events from a node that does not mark the ends of batches.
+    """
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress = egress
         self._source = source
         self._target = target
+        self.needs_more = exchange.headers.get(MORE) == "1"
         self._headers: dict[str, str] = {  # A stream writes Latin-1, so these are the caller's bytes.
             name: text.encode("utf-8", "surrogateescape").decode("latin-1")
             for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT)
@@ -53,12 +57,12 @@ class Relay:
         try:
             with ExitStack() as streams:
                 async with asyncio.timeout(SILENCE_S):
-                    stream, status = await self._open(streams)
-                why = f"it answered with status {status}"
+                    stream, head = await self._open(streams)
+                objection = self._objection_to(head)
+                why = objection or "it ended the stream"
                 partial = b""
-                while status == 200 and (data := await _read(stream)):
+                while not objection and (data := await _read(stream)):
                     whole, end, partial = (partial + data).rpartition(_BLOCK_END)
-                    why = "it ended the stream"
                     if blocks := (whole + end).partition(_LAST_EVENT)[0]:
                         yield blocks
         except (OSError, ValueError) as error:
@@ -68,14 +72,22 @@ class Relay:
             f"failed ({why}). Nothing is lost yet; reconnect with the id of the last event."
         )
 
-    async def _open(self, streams: ExitStack) -> tuple[Stream, int]:
-        """Return the stream from the other node, and its status. ``streams`` closes it."""
+    def _objection_to(self, head: Reply) -> str:
+        """Why the events after this head cannot be relayed, or "" if they can."""
+        if head.status != 200:
+            return f"it answered with status {head.status}"
+        if self.needs_more and head.headers.get(MORE.lower()) != "1":
+            return "it is older than 0.17, and does not mark the ends of batches"
+        return ""
+
+    async def _open(self, streams: ExitStack) -> tuple[Stream, Reply]:
+        """Return the stream from the other node, and its head. ``streams`` closes it."""
         rest = self._source.rest
         request = Request("GET", self._target, headers=self._headers)
 
-        async def open_with(tls: ssl.SSLContext | None) -> tuple[Stream, int]:
+        async def open_with(tls: ssl.SSLContext | None) -> tuple[Stream, Reply]:
             stream = streams.enter_context(closing(Stream()))
-            return stream, (await stream.open(Dialler(tls, self._egress.make_socket), rest, request)).status
+            return stream, await stream.open(Dialler(tls, self._egress.make_socket), rest, request)
 
         await self._egress.through(rest)
         first, *fallback = self._egress.contexts()

@@ -167,6 +167,10 @@ HEADERS: Final[Mapping[str, tuple[Json, str]]] = {
         "have been forgotten since then is not applied, and ends as MARK_EXPIRED.",
     ),
     "X-DKV-Min-Index": (_REVISION, "Read a state that is at least this new."),
+    "X-DKV-More": (
+        {"type": "string", "examples": ["1"]},
+        "With 1, a watch requires the ends of batches, even in changes that are relayed from another node.",
+    ),
     "X-DKV-Ping": (
         {"type": "string", "examples": ["1"]},
         "With 1, a watch also gets frequent comments, which show that its node is alive and has a leader.",

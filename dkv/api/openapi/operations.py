@@ -222,7 +222,7 @@ KEYS: Final[Mapping[str, OperationDoc]] = {
             "All events of a batch or transaction but the last have `more`."
         ),
         parameters=WATCH.parameters,
-        headers=("Last-Event-ID", "X-DKV-Ping", "X-DKV-Timeout"),
+        headers=("Last-Event-ID", "X-DKV-More", "X-DKV-Ping", "X-DKV-Timeout"),
         answer_types=(EVENTS,),
         errors=(*READ, Compacted, HistoryElsewhere),
     ),

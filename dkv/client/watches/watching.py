@@ -386,6 +386,8 @@ class Watching:
         headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers, **self._nodes.cluster_header()}
         if self._wants_pings:
             headers[PING_HEADER] = "1"
+        if self._whole_batches:
+            headers[MORE_HEADER] = "1"
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
 
     def new_reader(self) -> StreamReader:

@@ -312,6 +312,31 @@ async def test_a_relay_that_breaks_ends_behind_a_whole_event(
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("is_asked", "is_marked", "keys"), [(True, True, ["k0"]), (True, False, []), (False, False, ["k0"])]
+)
+async def test_a_relay_promises_the_ends_of_batches_if_asked_and_then_refuses_an_older_source(
+    start_edge: StartEdge,
+    watched: Watched,
+    monkeypatch: pytest.MonkeyPatch,
+    is_asked: bool,
+    is_marked: bool,
+    keys: list[str],
+) -> None:
+    blocks = await forget(watched, monkeypatch)
+    head = b"HTTP/1.1 200 OK\r\nX-DKV-More: 1\r\n\r\n" if is_marked else b"HTTP/1.1 200 OK\r\n\r\n"
+    headers = {"X_DKV_More": "1"} if is_asked else {}
+    async with (
+        other_node(watched, head + blocks[0]),
+        start_edge(watched, watched.operations) as edge,
+        listening(edge, f"?from={watched.feed.token((Place(1),))}", Accept=EVENTS, **headers) as listener,
+    ):
+        assert (b"X-DKV-More: 1\r\n" in listener.head) == is_asked
+        assert await listener.hear(2) == keys
+        assert (b"does not mark the ends of batches" in listener.all) == (not keys)
+
+
+@pytest.mark.asyncio
 async def test_ordinary_libraries_get_each_event_at_once_and_whole(start_edge, watched, monkeypatch) -> None:
     monkeypatch.setattr(watches_module, "BEAT_S", 3600.0)  # No heartbeat pushes an event through a buffer.
     text = "grün\x85\u2028\u2029绿"

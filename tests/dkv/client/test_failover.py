@@ -121,3 +121,10 @@ def test_a_client_asks_for_pings_only_for_its_first_open_watches(monkeypatch: py
     for each in watches[1:]:
         each.closed()
     assert "X-DKV-Ping" in Watching("", None, nodes, Retry(), rng, now=0.0, first_s=5.0).next_step(0.0).headers
+
+
+@pytest.mark.parametrize("whole_batches", [False, True])
+def test_only_a_watch_of_whole_batches_requires_their_ends(whole_batches: bool) -> None:
+    rng = random.Random(1)
+    watch = Watching("", None, Nodes(["a:1"], rng), Retry(), rng, now=0.0, first_s=5.0, whole_batches=whole_batches)
+    assert ("X-DKV-More" in watch.next_step(0.0).headers) == whole_batches
