@@ -50,7 +50,10 @@ REQUESTS = (
     ("DELETE", "/v1/kv/k", None),
 )
 
-PIPELINE = b'PUT /v1/kv/p HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n""GET /v1/kv/p HTTP/1.1\r\nHost: x\r\n\r\n'
+PIPELINE = (
+    b'PUT /v1/kv/p HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n""'
+    b"GET /v1/kv/p HTTP/1.1\r\nHost: localhost\r\n\r\n"
+)
 
 WORLDS = (("tcp", 0), *(("members", seed) for seed in range(6)))
 """Each world draws its own misfortunes: not every one changes its members."""
