@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client.kernel import hedging, marks, refusals, strangers
+from dkv.client.kernel import foreign_nodes, hedging, marks, refusals
 from dkv.client.kernel.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
 from dkv.client.kernel.choice import NodeChoice
 from dkv.client.kernel.marks import CallMark
@@ -83,7 +83,7 @@ class State(Enum):
     AWAITING_ANSWER = "the outcome of an open attempt"
     BACKING_OFF = "the end of a pause"
     AWAITING_LEADER = "the end of a pause, or news of a leader"
-    SURVEYING = "the cluster's name at another address, after a stranger has answered"
+    CHECKING_WIPE = "the cluster's name at another address, after a foreign node has answered"
 
 
 _AWAITING_ANSWER: Final = State.AWAITING_ANSWER
@@ -120,12 +120,12 @@ _BEFORE_ANY_PAUSE: Final = _Pause(0, 0.0, 0.0, 0)
 
 
 class _Encounter:
-    """A stranger's ``reply`` to an attempt, and the survey that it has caused, which has last ``asked`` a node."""
+    """A foreign node's ``reply`` to an attempt, and the check for a wipe that follows. ``asked`` is its latest node."""
 
-    def __init__(self, attempt: Attempt, reply: Reply, survey: strangers.Survey) -> None:
+    def __init__(self, attempt: Attempt, reply: Reply, wipe_check: foreign_nodes.WipeCheck) -> None:
         self.attempt = attempt
         self.reply = reply
-        self.survey = survey
+        self.wipe_check = wipe_check
         self.asked = attempt.node
 
 
@@ -203,8 +203,8 @@ class Operation(Generic[T]):
             return self._on_outcome(self._attempts.end(of), event, now)
         if self.state is State.FETCHING_TABLE:
             return self._on_table(event, now)
-        if self.state is State.SURVEYING:
-            return self._on_survey(event, now)
+        if self.state is State.CHECKING_WIPE:
+            return self._on_wipe_check(event, now)
         assert self.state is State.FETCHING_MARK, f"an outcome came while the call waited for {self.state.value}"
         return self._on_mark(event, now)
 
@@ -257,7 +257,7 @@ class Operation(Generic[T]):
 
     def _ask_for_headers(self, node: str, left_s: float) -> Send:
         """Return a request that does nothing, whose reply has the node's mark and cluster."""
-        headers = strangers.credentials_of(self._call.request) | LAST_ON_CONNECTION
+        headers = foreign_nodes.credentials_of(self._call.request) | LAST_ON_CONNECTION
         return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))
 
     def _on_mark(self, event: Reply | Failed, now: float) -> Step[T]:
@@ -386,7 +386,7 @@ class Operation(Generic[T]):
     def _on_reply(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
         nodes = self._nodes
         choice = self._choice
-        if reply.headers.get(strangers.HEADER) != nodes.cluster:
+        if reply.headers.get(foreign_nodes.HEADER) != nodes.cluster:
             if (choice.only is None or self._call.mutation) and not nodes.is_of_own_cluster(reply.headers):
                 return self._on_stranger(attempt, reply, now)
             if choice.only is None and reply.status in _SERVED:
@@ -539,29 +539,29 @@ class Operation(Generic[T]):
     def _on_stranger(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
         if self.unanswered or self._is_pausing():  # A member may yet answer.
             return self._leave_stranger(attempt, reply, now)
-        self._encounter = _Encounter(attempt, reply, self._nodes.survey())
-        return self._on_survey(reply, now)
+        self._encounter = _Encounter(attempt, reply, self._nodes.wipe_check())
+        return self._on_wipe_check(reply, now)
 
-    def _on_survey(self, event: Reply | Failed, now: float) -> Step[T]:
+    def _on_wipe_check(self, event: Reply | Failed, now: float) -> Step[T]:
         """Ask one address after the other, as long as the client's cluster may have been wiped."""
         met = self._encounter
         left_s = self._attempts.deadline - now
         self.state = _AWAITING_ANSWER
-        assert met is not None, "a survey began without a stranger"
-        may_be_wiped = met.survey.note(met.asked, event) and met.survey.candidate() is not None
-        if self._nodes.follow_wipe(met.survey):
+        assert met is not None, "a check for a wipe began without a foreign node"
+        may_be_wiped = met.wipe_check.note(met.asked, event) and met.wipe_check.new_cluster() is not None
+        if self._nodes.follow_wipe(met.wipe_check):
             self._nodes.marks.hear(met.reply.headers, now)
             self._choice.slot = None
             return self._on_reply(met.attempt, met.reply, now)
-        others = met.survey.open_addresses()
+        others = met.wipe_check.possible_members()
         if not may_be_wiped or not others or left_s <= 0:
             return self._leave_stranger(met.attempt, met.reply, now)
-        self.state, met.asked = State.SURVEYING, others[0]
+        self.state, met.asked = State.CHECKING_WIPE, others[0]
         return self._ask_for_headers(met.asked, left_s)
 
     def _leave_stranger(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
         held = self._nodes.cluster
-        met = strangers.label_in(reply.headers)
+        met = foreign_nodes.label_in(reply.headers)
         error = cluster_header.refusal(held, met)
         is_refused = reply.status == WrongCluster.status or parse_refusal(reply).error.outcome is Outcome.NOT_APPLIED
         if self._call.mutation and not is_refused:  # It must not be applied in the client's own cluster as well.

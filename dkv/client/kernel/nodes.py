@@ -21,10 +21,10 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
+from dkv.client.kernel.foreign_nodes import WipeCheck, label_in
 from dkv.client.kernel.latencies import Latencies
 from dkv.client.kernel.marks import Marks
 from dkv.client.kernel.refusals import LONG_KINDS, Reach
-from dkv.client.kernel.strangers import Survey, label_in
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import Kind
 from dkv.client.requests.routes import Routes
@@ -310,15 +310,15 @@ class Nodes:
     def is_of_own_cluster(self, headers: Mapping[str, str]) -> bool:
         return headers.get(_CLUSTER) == self.cluster or not lineage.differ(self.cluster, label_in(headers))
 
-    def survey(self) -> Survey:
-        return Survey(self.cluster, self.given, self.known)
+    def wipe_check(self) -> WipeCheck:
+        return WipeCheck(self.cluster, self.given, self.known)
 
-    def follow_wipe(self, survey: Survey) -> bool:
-        """Start over with a new cluster if the survey shows that the client's own was wiped, and return whether so."""
-        met = survey.candidate()
-        if met is None or survey.open_addresses() or not (met.isascii() and met.isprintable()):
+    def follow_wipe(self, wipe_check: WipeCheck) -> bool:
+        """Start over with a new cluster if the check shows that the client's own was wiped, and return whether so."""
+        met = wipe_check.new_cluster()
+        if met is None or wipe_check.possible_members() or not (met.isascii() and met.isprintable()):
             return False
-        if self.cluster == survey.held:  # Otherwise another call has been quicker.
+        if self.cluster == wipe_check.own_cluster:  # Otherwise another call has been quicker.
             self.cluster, self._known, self.routes, self.leader = met, list(self.given), Routes(), None
             self._term = 0
             self._term_text = ""

@@ -71,7 +71,7 @@ class Send(msgspec.Struct, frozen=True):
     is_long: bool = False
     """The request waits for a lock or a key. Its connection is paced (``pacing``), and counts towards no limit."""
     cluster: str = ""
-    """If given, send the request only on a connection whose node has named this cluster (``strangers``)."""
+    """If given, send the request only on a connection whose node has named this cluster (``foreign_nodes``)."""
     wait_s: float = 0.0
     """How long the request asks the node to wait."""
     takes_kept_connection: bool = True

@@ -15,7 +15,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Final, cast
 
-from dkv.client.kernel import strangers
+from dkv.client.kernel import foreign_nodes
 from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport.http1 import ReplyStream, Target, encoded
@@ -74,7 +74,7 @@ class Connection(asyncio.Protocol):
 
     Further requests are queued here, and so are all requests until the connection is made. Once ``is_open`` is false it
     gets no new requests, and it closes when no caller waits for a reply any more. If the request ``first`` names a
-    cluster, all requests wait until the node has answered a ping with that name (``strangers``).
+    cluster, all requests wait until the node has answered a ping with that name (``foreign_nodes``).
     """
 
     def __init__(self, target: Target, in_flight_max: int = 1, first: Send | None = None) -> None:
@@ -103,7 +103,7 @@ class Connection(asyncio.Protocol):
         is_young = self.made_at >= now - send.connection_age_s_max
         if self._pinging_for is not None:  # It is unused, and its ping is still to come.
             return self.is_open and is_young and send.cluster == self.cluster
-        return self.is_open and is_young and strangers.may_carry(send, self._stream.headers)
+        return self.is_open and is_young and foreign_nodes.may_carry(send, self._stream.headers)
 
     def begin(self, exchange: Exchange, data: bytes) -> None:
         exchange.connection = self
@@ -155,7 +155,7 @@ class Connection(asyncio.Protocol):
         if self._pinging_for is not None:
             if self._unsent and not self._has_pinged:
                 self._has_pinged = True
-                transport.write(encoded(self.target, strangers.ping(self._pinging_for)))
+                transport.write(encoded(self.target, foreign_nodes.ping(self._pinging_for)))
             return
         requests: list[bytes] = []
         now = self._loop.time()
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
 
     def _on_ping(self, first: Send, reply: Reply) -> None:
         self._pinging_for = None
-        outcome = strangers.after_ping(first, reply)
+        outcome = foreign_nodes.after_ping(first, reply)
         if outcome is None and self._stream.keeps_alive:
             self._send()
             return

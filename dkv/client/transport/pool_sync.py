@@ -24,7 +24,7 @@ import time
 from contextlib import suppress
 
 from dkv.client.interruptions import raise_if_interruption, start_thread
-from dkv.client.kernel import strangers
+from dkv.client.kernel import foreign_nodes
 from dkv.client.mutexes import interruptible
 from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Failure, Send
@@ -112,15 +112,15 @@ class Connection:
 
     def ping(self, exchange: Exchange) -> Reply | Failed | None:
         """Ask the node for its cluster. Returns None if the exchange's request may follow, and else its outcome."""
-        outcome: Reply | Failed | None = self.send(strangers.ping(exchange.send), exchange.deadline)
+        outcome: Reply | Failed | None = self.send(foreign_nodes.ping(exchange.send), exchange.deadline)
         while outcome is None and not exchange.is_abandoned and (left_s := exchange.deadline - time.monotonic()) > 0:
             outcome = self.receive(min(left_s, CONNECT_TIMEOUT_S))
-        return strangers.after_ping(exchange.send, outcome or Failed(Failure.SILENT, TIMED_OUT))
+        return foreign_nodes.after_ping(exchange.send, outcome or Failed(Failure.SILENT, TIMED_OUT))
 
     def may_carry(self, send: Send) -> bool:
         """Whether this idle connection can be used for the request."""
         is_young = time.monotonic() - self.made_at <= send.connection_age_s_max
-        return is_young and strangers.may_carry(send, self._stream.headers) and not self.is_dropped()
+        return is_young and foreign_nodes.may_carry(send, self._stream.headers) and not self.is_dropped()
 
     def fileno(self) -> int:
         return self._sock.fileno()

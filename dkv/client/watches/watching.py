@@ -18,11 +18,11 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
+from dkv.client.kernel.foreign_nodes import WipeCheck
 from dkv.client.kernel.nodes import EXCLUSION_S, Nodes, parse_address
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.refusals import NO_REPLY, RULES, Reach, Reaction, Rule, reach_of, rule_for
 from dkv.client.kernel.retry import Retry
-from dkv.client.kernel.strangers import Survey
 from dkv.client.requests import arguments
 from dkv.client.requests.advice import in_python
 from dkv.client.requests.calls import Kind, NewCredentials
@@ -313,7 +313,7 @@ class Watching:
         """The error of a node that was too old for this watch. It says more than that of another, which is down."""
         self._cluster = ""
         self._clusters_seen = ClustersSeen()
-        self._survey: Survey | None = nodes.survey()
+        self._wipe_check: WipeCheck | None = nodes.wipe_check()
         """A watch that has not begun follows a cluster that was wiped, as any call does. None once it has begun."""
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
@@ -357,8 +357,8 @@ class Watching:
         if self._unused_since is not None:  # An asynchronous watch may be read long after it was made.
             self._deadline = self._deadline + now - self._unused_since
             self._unused_since = None
-        if self._survey is not None and self._nodes.follow_wipe(self._survey):
-            self._survey, self._clusters_seen, self._must_wait = self._nodes.survey(), ClustersSeen(), False
+        if self._wipe_check is not None and self._nodes.follow_wipe(self._wipe_check):
+            self._wipe_check, self._clusters_seen, self._must_wait = self._nodes.wipe_check(), ClustersSeen(), False
         if strangers := self._clusters_seen.strangers(self._nodes.known, now):
             return Raise(_replaced(strangers[0]))
         if self._error is not None and now >= self._deadline:
@@ -478,7 +478,7 @@ class Watching:
         headers = headers or {}
         self._note(Reply(200, headers, b""))
         self._nodes.bind_cluster(headers)
-        self._survey = None
+        self._wipe_check = None
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         heartbeat_s = _interval_s(headers, HEARTBEAT_HEADER)
@@ -556,8 +556,8 @@ class Watching:
         self._nodes.exclude(self._asked, now, EXCLUSION_S, reach, kind=Kind.WATCH)
 
     def _note(self, outcome: Reply | Failed) -> None:
-        if self._survey is not None:
-            self._survey.note(self._asked, outcome)
+        if self._wipe_check is not None:
+            self._wipe_check.note(self._asked, outcome)
 
     def _is_ours(self, reply: Reply, error: DkvError) -> bool | None:
         """Whether the refusal comes from the watched cluster; None if that cannot be told."""

@@ -23,7 +23,7 @@ class Stranger:
 
 @dataclass(frozen=True, slots=True)
 class Sightings:
-    """How gossip sees each of the testbed's ``nodes``, by name, and the ``strangers`` that have not left."""
+    """How gossip sees each of the testbed's ``nodes``, by name, and the ``foreign_nodes`` that have not left."""
 
     nodes: Mapping[str, Seen] = field(default_factory=dict)
     strangers: tuple[Stranger, ...] = ()

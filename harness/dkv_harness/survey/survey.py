@@ -125,7 +125,7 @@ def claimant_among(reports: Mapping[str, Report]) -> str:
 class Survey:
     """The state of all nodes at nearly one moment.
 
-    ``cuts`` has (sender, receiver) of every cut link. ``strangers`` are the other members that gossip knows.
+    ``cuts`` has (sender, receiver) of every cut link. ``foreign_nodes`` are the other members that gossip knows.
     ``autopilot`` has the leader's decisions (at, member, decision, reason). In a sharded cluster the leader, the term
     and the voters are those of group 1. ``is_adapted`` says that the system is not dkv, so that its nodes report only
     roles, terms and indexes. ``declares_majority`` is its adapter's ``elects_by_majority``.

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from dkv.client import AsyncClient, Client, Retry, UnknownOutcome, Unreachable
-from dkv.client.kernel.strangers import PING_PATH
+from dkv.client.kernel.foreign_nodes import PING_PATH
 from dkv.client.requests import calls
 from dkv.client.requests.steps import Done, Failed, Failure
 from tests.dkv.client.conftest import Answer

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from dkv.client.kernel import marks, strangers
+from dkv.client.kernel import marks, foreign_nodes
 from dkv.client.requests.protocol import REPLY_BYTES_MAX
 from dkv_harness.cluster.applications.framing import CONTENT_LENGTH, UNTIL_CLOSED, NotHttp, Splitter
 
@@ -21,7 +21,7 @@ _STATUS = re.compile(rb"HTTP/1\.\d (\d{3})")
 _JSON = re.compile(rb"\r\ncontent-type:[ \t]*application/json", re.IGNORECASE)
 _LOCATION = re.compile(rb"(\r\nlocation:[ \t]*https?://)([^/\r]+)", re.IGNORECASE)
 _REST_FIELD = re.compile(rb'("rest"(?<!\\"rest"): ?")([^"]+)')
-_BEFORE_A_WRITE = (strangers.PING_PATH.encode(), marks.PATH.encode())
+_BEFORE_A_WRITE = (foreign_nodes.PING_PATH.encode(), marks.PATH.encode())
 _HAS_EXAMPLES = b"/openapi.json"
 _WITHOUT_BODY = (204, 304)
 _REDIRECT = 307
