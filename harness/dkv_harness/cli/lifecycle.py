@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -21,7 +22,7 @@ from dkv.notation import counted
 from dkv.protocol.addresses import machine_names
 from dkv_harness.cli.options import node_options
 from dkv_harness.cli.verb import verb
-from dkv_harness.cluster import foreground, startup
+from dkv_harness.cluster import acts, foreground, startup
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration import layout, ports, rundir
@@ -107,7 +108,7 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
     supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:
-        with view.progress() as cluster.say:
+        with view.progress() as cluster.say, _recording_restart(run_dir, plan):
             serving, dropped = cluster.dropping_removed(lambda _: startup.wait_serving(cluster, supervisor, began))
         plan = replace(plan, roster=run_dir.load() or plan.roster)
         _present(view, run_dir, plan, serving, detach, [*dropped, *not_done])
@@ -116,6 +117,11 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
         raise
     if not detach:
         _stay(view, cluster, supervisor, serving.survey)
+
+
+def _recording_restart(run_dir: RunDir, plan: PreparedCluster) -> AbstractContextManager[None]:
+    """Record the start of a cluster that has run before, since a load test may have outlasted its stop."""
+    return acts.of_whole_cluster(run_dir, acts.UP) if plan.resumed else nullcontext()
 
 
 def _system_for(run_dir: RunDir, asked: str | None) -> str:
@@ -145,7 +151,7 @@ def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool)
     cluster = adapted_cluster.AdaptedCluster(run_dir, plan.roster, random.Random(), lambda _: None)
     supervisor = startup.launch(run_dir, plan.held, attached=not detach)
     try:
-        with view.progress() as cluster.say:
+        with view.progress() as cluster.say, _recording_restart(run_dir, plan):
             version = cluster.wait_serving(supervisor)
         began = "restarted from the data in" if plan.resumed else "started as a new cluster in"
         sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
@@ -168,7 +174,8 @@ def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], sur
         return
     except KeyboardInterrupt:
         pass
-    foreground.stop(cluster, supervisor, view)
+    with acts.of_whole_cluster(cluster.run_dir, acts.DOWN):
+        foreground.stop(cluster, supervisor, view)
 
 
 def _present(
@@ -235,7 +242,7 @@ def down(view: View, run_dir: RunDir) -> None:
     if run_dir.supervisor_pid() is None:
         view.done([f"no cluster is running in {run_dir.path}"])
         return
-    with view.progress() as say:
+    with view.progress() as say, acts.of_whole_cluster(run_dir, acts.DOWN):
         say("stopping all nodes")
         killed = startup.end(run_dir, GRACE_S)
     sentences = [f"stopped all nodes; the data stays in {run_dir.path}"]

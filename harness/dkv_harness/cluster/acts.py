@@ -6,12 +6,20 @@ by hand, however short they were. Times are those of the acting process's ``shar
 
 from __future__ import annotations
 
-from contextlib import suppress
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 import msgspec
 
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.interfaces import Link
+from dkv_harness.runtime.shared_clock import CLOCK
+
+DOWN = "down"
+UP = "up"
+"""The verbs that stop the whole cluster, and start it again. Their acts name no nodes."""
 
 
 class Act(msgspec.Struct, frozen=True):
@@ -44,6 +52,17 @@ def append(run_dir: RunDir, act: Act) -> None:
     """Add an act to the record. A full disk is no error, since it must not keep a node from being stopped."""
     with suppress(OSError), run_dir.acts.open("ab", buffering=0) as file:
         file.write(msgspec.json.encode(act) + b"\n")
+
+
+@contextmanager
+def of_whole_cluster(run_dir: RunDir, verb: str) -> Iterator[None]:
+    """Record the block as the act DOWN or UP, unless it raises."""
+    given_s = time.time()
+    origin_s = CLOCK.origin_s
+    began_s = origin_s + time.monotonic()
+    yield
+    done_s = origin_s + time.monotonic()
+    append(run_dir, Act(verb, (), began_s, done_s, verb, given_s, os.getpid(), verb, origin_s=origin_s))
 
 
 def read(run_dir: RunDir, since_s: float) -> list[Act]:

@@ -134,8 +134,7 @@ def _init_leading(environment: Any, options: Any) -> None:
     choices.propose_users(environment, options)
     wants_tables = getattr(options, "print_stats", True) or options.only_summary
     if options.dkv_events and not wants_tables and options.headless:
-        options.only_summary = True  # Locust's own tables would bury the events.
-        locust.stats.console_logger.disabled = True
+        locust.stats.console_logger.disabled = True  # Locust's own tables would bury the events.
     if warning := page.exposure(environment.web_ui):
         logging.getLogger(__name__).warning("dkv: %s", warning)
     waits = environment.web_ui is not None and not getattr(options, "autostart", False)

@@ -122,6 +122,8 @@ class Cost:
     is_incomplete: bool = False
     """Whether some of the window's requests are missing from this row. No requirement holds on such a row."""
     p50_ms: float | None = None
+    is_unfinished: bool = False
+    """Whether the window or one of its stalls still lasts. The row then has only the stalls and failures so far."""
 
     @property
     def stalled(self) -> str:
@@ -370,6 +372,12 @@ def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
 
 
+def event_warnings(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield the warnings among the ``event_remarks``, such as on a fault that met no traffic."""
+    for number, row in enumerate(rows):
+        yield from (f"event {number}: {warning.removeprefix('WARNING: ')}" for warning in row.window.warnings)
+
+
 def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield a sentence on the load generator's delays, if it had any and the table leaves them all out."""
     excused, overloaded = _generator_delays(rows)
@@ -413,7 +421,7 @@ def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
 
     recovery = "" if row.recovery_ms is None else wording.duration(row.recovery_ms)
     failures = _codes(row)
-    if row.requests and not failures:
+    if (row.requests or row.is_unfinished) and not failures:
         failures = "0"
     return (
         str(number or ""),

@@ -57,6 +57,10 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     """The most of Locust's users that ran at once. Those that dkv adds to keep a rate are not counted."""
     was_spawning: bool = False
     """Whether Locust never finished starting the users that were asked for."""
+    stopped_users: int = 0
+    """How many users had stopped by themselves well before the end."""
+    users_in_on_start: int = 0
+    """How many users had been in their ``on_start`` for long at the end."""
     measured_s: float = 0.0
     """The measured time, including any part that a reset of the statistics dropped."""
     elapsed_s: float = 0.0

@@ -67,6 +67,10 @@ class Cell(msgspec.Struct, frozen=True, kw_only=True):
     loop: Loop = Loop.CLOSED
     offered_per_s: int = 0
 
+    def without_keys(self) -> Cell:
+        """Return the cell of a load that makes its own requests, so that no level, size or number of keys applies."""
+        return msgspec.structs.replace(self, level="", value_bytes=0, keys=0)
+
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one block: one system under one cell's load for ``duration_s``.

@@ -105,6 +105,9 @@ def read(run_directory: Path) -> Recording:
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
+    load = results[0].load if results else None
+    if load and not load.observed.kv_classes:  # Before 0.17, such a test's cell had the defaults of the flags.
+        samples = tuple(msgspec.structs.replace(sample, cell=sample.cell.without_keys()) for sample in samples)
     return Recording(run_directory.resolve().name, manifest, samples, figures, events, results, sources)
 
 

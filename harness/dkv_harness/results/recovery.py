@@ -129,6 +129,11 @@ class Recovery:
                 yield episode
 
 
+def is_disturbed_at_end(own: Sequence[Request], normal: Normal, share: float, window_end_s: float) -> bool:
+    """Whether latency is not normal at the end of a window, given its latest requests in order. It needs a request."""
+    return _Lateness(own, normal, share, own[-1].began_s).outlasts(window_end_s)
+
+
 def _joined(parts: Sequence[Disturbance]) -> Disturbance:
     return Disturbance(parts[0].from_s, max(part.to_s for part in parts), sum(part.failures for part in parts))
 

@@ -70,3 +70,16 @@ def test_own_child_is_no_other_program(monkeypatch):
         child.communicate(b"\n")
     assert before_s - running_s > 0.25
     assert before_s - others_s() > 0.25
+
+
+def test_the_nodes_of_a_supervisor_that_has_ended_do_not_count_as_other_programs(monkeypatch):
+    machine = usage.Machine(object(), knows_all=True)
+    resources = Resources()
+    for now_s, supervisor, busy_s, own_s in [(1, -1, 50, 50), (2, -1, 51, 51), (3, -2, 52, 1), (4, -2, 53, 2)]:
+        monkeypatch.setattr(usage, "ask", lambda *_, pid=supervisor: {"pid": pid, "nodes": []})
+        monkeypatch.setattr(usage.linux, "allowed_processors", lambda _: {0})
+        monkeypatch.setattr(usage, "_busy_s", lambda _, busy_s=busy_s: busy_s)
+        monkeypatch.setattr(machine, "_with_descendants", lambda _, own_s=own_s: {own_s})
+        monkeypatch.setattr(machine, "_cpu_with_ended_children_s", float)
+        resources.note(now_s, machine.read().readings)
+    assert resources.mean(Quantity.OTHER_PROGRAMS, 1, 4) == 0

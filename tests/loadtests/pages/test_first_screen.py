@@ -182,3 +182,26 @@ def test_what_was_opened_stays_open_after_a_refresh(tmp_path: Path) -> None:
             return await tab.evaluate("[...document.querySelectorAll('details[open]')].map(each => each.id)")
 
     assert asyncio.run(opened()) == ["dkv-usage"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(program() is None, reason="no Chromium is installed")
+def test_the_page_is_marked_out_of_date_while_locust_does_not_answer(tmp_path: Path) -> None:
+    headline = json.dumps(page.headline(Headline("HEALTHY · 3 nodes", Health.HEALTHY)))
+    server = f"var answers = true; fetch = async () => answers ? new Response({headline}) : Promise.reject();"
+    path = tmp_path / "page.html"
+    head = page.with_section("<body></body>", '<div id="dkv"></div>', "locust.css")
+    path.write_text(f'<meta charset="utf-8">{head}<script>{server}</script>', "utf-8")
+    colours = "getComputedStyle(document.querySelector('#dkv > .dkv')).filter"
+
+    async def filters() -> list[str]:
+        async with browser(program() or "") as tab:
+            await tab.open(1024, 768)
+            await tab.visit(path.as_uri(), "document.querySelector('.headline')")
+            await tab.evaluate("answers = false")
+            await tab.until("document.body.innerText.includes('Out of date')")
+            outdated = await tab.evaluate(f"answers = true, {colours}")
+            await tab.until("!document.body.innerText.includes('Out of date')")
+            return [outdated, await tab.evaluate(colours)]
+
+    assert asyncio.run(filters()) == ["grayscale(1)", "none"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from argparse import Namespace
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -16,8 +17,9 @@ from dkv_harness.load.pages import results
 from dkv_harness.load.pages.page import section
 from dkv_harness.load.verdict.verdict import Cause, Reason
 from dkv_harness.report import files as reports
-from dkv_harness.results import recording
+from dkv_harness.results import recording, wording
 from dkv_harness.results.event_costs import EventWindow, costs
+from dkv_harness.results.load_record import LoadRecord, Observed
 from dkv_harness.results.request_log import Request
 
 from tests import results_index
@@ -98,3 +100,14 @@ def test_only_failures_are_marked_as_failed() -> None:
     requests = [Request(101, 0.01, True, ""), Request(105, 0.01, True, "BUSY")]
     rows = costs(requests, [EventWindow("quiet", 100, 100, 104), EventWindow("kill", 104, 104, 108)])
     assert re.findall(r'<td class="failed">(.*?)<', section(outcome(2).timeline, rows)) == ["1 BUSY"]
+
+
+@pytest.mark.parametrize(("kv_classes", "label"), [((), "MixedUser by"), (("MixedUser",), "linearizable MixedUser by")])
+def test_a_kept_cell_has_dkvs_settings_only_if_a_kv_user_ran(tmp_path: Path, kv_classes: tuple, label: str) -> None:
+    """Runs before 0.17 have those settings in their files in any case, as this one does."""
+    old = outcome(1)
+    load = LoadRecord(observed=Observed(kv_classes=kv_classes))
+    results.write(tmp_path, replace(old, verdict=replace(old.verdict, load=load)))
+    place = wording.place(recording.read(tmp_path).samples[0].cell)
+    assert place.startswith(label)
+    assert ("100 B" in place, "10k keys" in place) == (bool(kv_classes),) * 2

@@ -24,3 +24,12 @@ def test_only_the_pages_timer_leaves_out_the_preparation(clock, is_of_page, ends
         assert timer.is_over(timer.elapsed_s) is not is_of_page
     timer.wait_until_over()
     assert clock.now_s == ends_s
+
+
+def test_a_start_without_a_run_time_has_no_limit_and_leaves_the_option_alone(clock):
+    timer = run_timer.RunTimer(options := SimpleNamespace(run_time=4))
+    timer.note_start_form(has_run_time=False)
+    assert (timer.run_time_s, options.run_time) == (None, 4)
+    clock.now_s = 10
+    timer.note_edited_run_time()
+    assert timer.run_time_s == 14

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import socket
@@ -107,7 +108,9 @@ class Machine:
         self._parents: dict[int, int] = {}
         self._process = lru_cache(PROCESSES_MAX)(psutil.Process)  # Creating one costs as much as reading it.
         self._cores: set[int] = set()
-        self._others_s = -float("inf")
+        self._roots: set[int] = set()
+        self._counted_from_s = 0.0
+        self._others_s = -math.inf
 
     def read(self) -> Used:
         """Return what can be read now. The supervisor may be gone, and users may have taken the last open file."""
@@ -133,16 +136,21 @@ class Machine:
             yield Reading(Quantity.QUOTA_THROTTLED, quota.throttled_s, now_s, node)
 
     def _read_others(self, roots: set[int]) -> Iterator[Reading]:
+        """Reset the counter under a new supervisor. The CPU time of the old one's nodes would else count as others'."""
         if not self._cores:
             self._cores = set().union(*map(linux.allowed_processors, roots))
         own_s = sum(map(self._cpu_with_ended_children_s, self._with_descendants(roots)))
         cores = _times_of(self._cores)
-        busy_s = _busy_s(cores)
-        elapsed_s = len(cores) * time.monotonic()
+        others_s = _busy_s(cores) - own_s
+        now_s = time.monotonic()
+        if self._roots and roots != self._roots:
+            self._counted_from_s = now_s
+            self._others_s = -math.inf
+        self._roots = roots
         # The kernel samples the machine's time by ticks, so the difference can fall a little, which is no reset.
-        self._others_s = max(self._others_s, busy_s - own_s)
-        yield Reading(Quantity.OTHER_PROGRAMS, self._others_s, elapsed_s)
-        yield Reading(Quantity.STOLEN, sum(getattr(times, "steal", 0) for times in cores), elapsed_s)
+        self._others_s = max(self._others_s, others_s)
+        yield Reading(Quantity.OTHER_PROGRAMS, self._others_s, len(cores) * (now_s - self._counted_from_s))
+        yield Reading(Quantity.STOLEN, sum(getattr(times, "steal", 0) for times in cores), len(cores) * now_s)
 
     def _with_descendants(self, roots: set[int]) -> set[int]:
         """Only new processes are asked for their parent. psutil's ``children`` would read every process each time."""

@@ -17,6 +17,8 @@ from dkv_harness.load.counters.ledger import Ledger, Wait
 from dkv_harness.runtime.shared_clock import CLOCK
 
 Name = str | Callable[[], str]
+ON_START_S_MAX = 2.0
+"""A user that has been in ``on_start`` for less has probably only just been started."""
 
 
 class Calls:
@@ -29,6 +31,8 @@ class Calls:
         """For each user of another kind that is within a task: when its silence began, and its last request."""
         self.classes: dict[object, str] = {}
         """The name of each such user's class."""
+        self.in_on_start: dict[object, float] = {}
+        """When each user that is in its ``on_start`` began that."""
         self.answered_by: dict[object, str] = {}
         """The node that has answered the request which one of dkv's users is about to report."""
         self.ledger = Ledger(0)
@@ -52,6 +56,11 @@ class Calls:
         now_s = time.perf_counter()
         latest_first = sorted(self.silent.items(), key=lambda item: -item[1][0])
         return [*{self.classes[greenlet]: now_s - began_s for greenlet, (began_s, _, _) in latest_first}.items()]
+
+    def count_long_starts(self) -> int:
+        """Return how many users have been in ``on_start`` for over ON_START_S_MAX."""
+        now_s = time.perf_counter()
+        return sum(now_s - began_s > ON_START_S_MAX for began_s in self.in_on_start.values())
 
     def is_cut_off(self) -> bool:
         """Whether a success is reported only because its greenlet is being killed, as by Locust's ``measure``.

@@ -57,6 +57,8 @@ class Users(NamedTuple):
     """The classes of which a user has waited for the pacer."""
     silent_classes: Sequence[tuple[str, float]] = ()
     """The classes of the users in ``silent``, each with its longest silence."""
+    in_on_start: int = 0
+    """How many users have been in their ``on_start`` for long."""
 
 
 class Row(NamedTuple):
@@ -217,6 +219,15 @@ class Ledger:
         """Return the requests between two times that are not folded yet. The bounds may be off by a latency."""
         return [*self.folded.unfolded(from_s, to_s), *self.log.ended_between(from_s, to_s)]
 
+    def requests_since(self, from_s: float) -> list[Request]:
+        """Return the requests from a time on as ``requests_around`` does, with all open ones and all silences."""
+        waits = [*self.open, *self.silent]
+        return [*self.requests_around(from_s, math.inf), *map(self.as_open_request, waits)]
+
+    def as_open_request(self, wait: Wait) -> Request:
+        row = self.row(wait.method, wait.name)
+        return Request(wait.began_s, wait.age_s, row.is_write, "", is_open=True, route=(row.name, wait.method))
+
     def latencies_by_time(self) -> Iterator[Alike]:
         """Yield all requests of a test that has been judged."""
         yield from self.folded.table.latencies()
@@ -266,6 +277,10 @@ class Ledger:
     @property
     def open(self) -> list[Wait]:
         return [*self.abandoned, *(wait for users in self.users.values() for wait in users.open)]
+
+    @property
+    def silent(self) -> list[Wait]:
+        return [wait for users in self.users.values() for wait in users.silent]
 
     @property
     def users_stopped_s(self) -> float:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from itertools import accumulate, islice, pairwise
 
-from dkv_harness.cluster.acts import Act
+from dkv_harness.cluster.acts import DOWN, UP, Act
 from dkv_harness.cluster.crashes import Crash
 from dkv_harness.cluster.operator import DISK_VERBS
 from dkv_harness.cluster.verbs.commands import DEFINITIONS
@@ -31,8 +31,9 @@ UNSEEN_S = 2.0
 _ENDED_BY = {
     **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
     **{each.verb: each.ended_by for each in DEFINITIONS if each.ended_by},
+    DOWN: (UP,),
 }
-"""The acts that end each fault of a node, besides that node's leaving."""
+"""The acts that end each fault of a node, besides that node's leaving and a restart of the whole cluster."""
 _POLLED: dict[str, tuple[str, str]] = {
     State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
     SILENT: ("{} falls silent", "{} answers again"),
@@ -129,7 +130,7 @@ def _healed_s(act: Act, later_acts: Iterable[Act]) -> float:
     left = set(act.nodes)
     for later in later_acts:
         has_left = later.verb in ("leave", "remove") and act.nodes
-        if later.done_s > act.done_s and (later.verb in _ENDED_BY[act.verb] or has_left):
+        if later.done_s > act.done_s and (later.verb in (*_ENDED_BY[act.verb], UP) or has_left):
             left -= set(later.nodes or act.nodes)
             if not left:
                 return later.done_s

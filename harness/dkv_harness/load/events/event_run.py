@@ -17,7 +17,7 @@ from gevent.pool import Group
 
 from dkv_harness.cluster import acts
 from dkv_harness.cluster.crashes import Crash
-from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
+from dkv_harness.experiment.event_driver import planned_windows
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.cluster.conditions import CALM_POLL_S
 from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
@@ -26,19 +26,21 @@ from dkv_harness.load.cluster.traffic import Traffic
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.events import by_hand, recorded_clients
+from dkv_harness.load.events.lengthening import Lengthening
 from dkv_harness.load.events.recorded_clients import RecordedClients
+from dkv_harness.load.events.running_table import RunningTable
 from dkv_harness.load.options import flags
 from dkv_harness.load.patches.raised import RAISED
 from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened
 from dkv_harness.results import event_costs
-from dkv_harness.results.event_costs import Cost, EventWindow, costs
+from dkv_harness.results.event_costs import Cost, EventWindow
 from dkv_harness.results.measurements import EventList
+from dkv_harness.results.recovery import Normal
+from dkv_harness.results.request_log import Request
 from dkv_harness.runtime.shared_clock import CLOCK
 
-MARGIN_S = 5.0
-"""While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
 FOLD_PERIOD_S = 20.0
 """How often a long test folds its requests. Each time it reads the cluster's whole record of commands."""
 FOLD_PAUSE_S = 0.002
@@ -72,7 +74,8 @@ class EventRun:
         self._listed_by = 0
         self._listener: gevent.Greenlet | None = None
         self._recorded: RecordedClients | None = None
-        self._rows_so_far: dict[tuple[float, float], Cost] = {}
+        self._running_table = RunningTable(ledger)
+        self._lengthening = Lengthening(self._requests_since, self._normal_in)
         self._traffic: Traffic | None = None
         self._is_recording = False
 
@@ -201,21 +204,9 @@ class EventRun:
         return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
 
     def rows_so_far(self) -> list[Cost]:
-        """Return the table of a running test. Finished rows are cached, since computing them delays the load."""
+        """Return the table of a running test."""
         now_s = CLOCK.now_s()
-        rows = list[Cost]()
-        for window in self._windows(self._ended_s or now_s, self.windows):
-            if window.to_s is None or window.to_s > now_s - TAIL_S:
-                rows.append(Cost(window))
-                continue
-            if (times_s := (window.from_s, window.to_s)) not in self._rows_so_far:
-                if window.from_s < self._ledger.folded.table.until_s:
-                    rows.append(self._ledger.folded.table.cost(window))
-                    continue
-                requests = self._ledger.requests_around(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
-                (self._rows_so_far[times_s],) = costs(requests, [window], rows[0] if rows else None)
-            rows.append(self._rows_so_far[times_s])
-        return rows
+        return self._running_table.rows(self._windows(self._ended_s or now_s, self.windows), now_s)
 
     def keep_folding(self, collect: Callable[[], None]) -> None:
         """Fold the requests once there are many, until killed. ``collect`` brings the open requests up to date."""
@@ -238,4 +229,11 @@ class EventRun:
 
     def _windows(self, now_s: float, listed: Sequence[EventWindow]) -> list[EventWindow]:
         began_s = listed[0].from_s if listed else self._began_s
-        return by_hand.windows(self.seen(), listed, began_s, now_s, self._window_s)
+        usual = by_hand.windows(self.seen(), listed, began_s, now_s, self._window_s)
+        return self._lengthening.windows(usual, now_s)
+
+    def _requests_since(self, from_s: float) -> list[Request]:
+        return self._ledger.measured.requests_since(from_s)
+
+    def _normal_in(self, quiet: EventWindow) -> Normal | None:
+        return self._running_table.finished_row(quiet).normal

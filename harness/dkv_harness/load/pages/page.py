@@ -13,6 +13,7 @@ from typing import Any
 
 import gevent
 
+from dkv.notation import counted
 from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.counters.timeline import Headline, Timeline
 from dkv_harness.load.options.flags import note_typed_keys, parse_keys
@@ -98,6 +99,29 @@ def verdict_banner(verdict: Verdict) -> str:
         title += f" ({', '.join(differing)})"
     judged = banner(title, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
     return judged + banner("Warning", verdict.warnings, AMBER)
+
+
+def refusal(reason: str, last_section: str) -> str:
+    """Render why a test did not start, above the section on the last test if there is one."""
+    below = ["The results below are those of the last test."] if last_section else []
+    return banner("The test did not start", [reason, *below]) + last_section
+
+
+def latest_event(rows: Sequence[Cost]) -> str:
+    """Render the latest event's stall and failures, with a link to the table, which is below Locust's statistics."""
+    begun = [(row.window.at_s, number) for number, row in enumerate(rows) if number and row.window.at_s]
+    if not begun:
+        return ""
+    _, number = max(begun)
+    row = rows[number]
+    stall = "no requests" if row.stall_ms is None else f"stall {wording.duration(row.stall_ms)}"
+    costs = f"{stall}, {counted(row.failures.total(), 'failure')}{' so far' if row.is_unfinished else ''}"
+    failed = sum(each.failures.total() for _, each in event_costs.numbered(rows))
+    in_all = f" ({counted(failed, 'failure')} in all)" if failed > row.failures.total() else ""
+    return (
+        f'<div class="dkv"><p class="latest"><span>Event {number}, {escape(row.window.title)}:</span> '
+        f'<b>{costs}</b> <a href="#dkv-events">Table of events{in_all}</a></p></div>'
+    )
 
 
 def cause_line(result: Result) -> str:
@@ -283,11 +307,16 @@ def exposure(web_ui: Any) -> str:
 
 
 def extend(
-    web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str], is_preparing: Callable[[], bool]
+    web_ui: Any,
+    current: Callable[[], str],
+    after_form: Callable[[], str],
+    is_preparing: Callable[[], bool],
+    before_form: Callable[[Mapping[str, str]], None] = lambda _: None,
 ) -> None:
     """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
 
-    ``on_start`` gets the form of Start or Edit after Locust has taken it, and returns why it was refused, or "".
+    ``before_form`` gets the form of Start or Edit before Locust does. ``after_form`` is called once Locust has taken
+    it, and returns why it was refused, or "".
 
     While ``is_preparing``, as when keys are written first, Locust still calls itself ready or stopped. Its page would
     take that for the test's end and never ask again, so the page is told that users are spawning.
@@ -304,7 +333,7 @@ def extend(
             response.set_data(flask.json.dumps(response.json | {"state": "spawning"}))
         elif response.status_code == 200 and flask.request.endpoint == START and response.json["success"]:
             gevent.sleep(START_S)
-            if refusal := on_start(flask.request.form):
+            if refusal := after_form():
                 return refused(refusal)
         return response
 
@@ -323,6 +352,7 @@ def extend(
             return refused(refusal)
         if typed_keys is not None:
             note_typed_keys(web_ui.environment.parsed_options, typed_keys)
+        before_form(flask.request.form)
         return None
 
     given = dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))

@@ -9,13 +9,14 @@ from __future__ import annotations
 import math
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from html import escape
 from itertools import count
 from pathlib import Path
 from statistics import fmean
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
@@ -57,6 +58,9 @@ PAGE = "report.html"
 SUMMARY = "summary.md"
 SECONDS = "seconds.jsonl"
 PLOTS = "plots"
+LOGS = "logs"
+SETTINGS = "settings"
+"""The key in the manifest that has the settings which the test ran with."""
 HISTORY = "recorded-clients"
 """The folder with the recorded clients' history and its page, if that is not linearizable."""
 MIX_NAMES_MAX = 8
@@ -79,6 +83,8 @@ class Outcome:
     """The events of the verdict's table and their conditions; None if there were none."""
     log: RequestLog = field(default_factory=RequestLog)
     folded: Folded = field(default_factory=Folded)
+    logs: Mapping[str, str] = field(default_factory=dict)
+    """The end of each node's log, by the node's name."""
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -88,12 +94,13 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
         operation = options.dkv_workload
     elif plan.read_share is not None:
         operation = f"{100 * plan.read_share:g}% gets+{100 - 100 * plan.read_share:g}% sets"
-    return Cell(
+    cell = Cell(
         operation=operation, target=wording.BY_LOCUST,
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
         keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
         offered_per_s=math.ceil(plan.rate_per_s or 0),
     )  # fmt: skip
+    return cell if plan.has_our_users else cell.without_keys()
 
 
 def load_of(options: Any, plan: Plan) -> dict[str, Any]:
@@ -163,6 +170,9 @@ def write(path: Path, outcome: Outcome) -> None:
     _write_rows(path / SECONDS, _seconds(outcome.timeline))
     if outcome.listed:
         files.events(kept_rows(outcome.listed, outcome.system, 1, outcome.verdict.costs, outcome.timeline.zero_s))
+    for node, text in outcome.logs.items():
+        (path / LOGS).mkdir(exist_ok=True)
+        write_atomically(path / LOGS / f"{node}.log", text.encode())
     images = {}
     if outcome.timeline.users:
         images["timeline"] = chart.svg(outcome.timeline, outcome.verdict.costs)
@@ -388,7 +398,8 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "faults at the start": "; ".join(manifest.get(FAULTS) or ()),
         "through": manifest.get("load", {}).get("through"),
         **_workload(outcome),
-        "reads": manifest.get("load", {}).get("reads"),
+        "reads": manifest.get("load", {}).get("reads") if outcome.verdict.plan.has_our_users else None,
+        "settings": ", ".join(f"{name} {value}" for name, value in manifest.get(SETTINGS, {}).items()),
         "command": manifest["command"],
         "versions": ", ".join(manifest["versions"].values()),
         "load generator's host": f"{host['system']}, {host['processors']} CPUs, "
@@ -408,6 +419,9 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
     head = f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"
     if verdict.history and verdict.history.validity is Validity.INVALID:
         head += f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>'
+    if outcome.logs:
+        links = (f'<a href="{LOGS}/{quote(node)}.log">{escape(node)}</a>' for node in outcome.logs)
+        head += f"<p>The end of each node&#39;s log: {', '.join(links)}</p>"
     parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict), requests_section(verdict.result)]
     for stem, image in images.items():
         if stem == "timeline":

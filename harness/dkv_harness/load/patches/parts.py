@@ -19,7 +19,7 @@ NEWEST = "2.49.0"
 """The ends of the range of Locust's versions that was tried."""
 PARTS = {
     "locust.log": ("unhandled_greenlet_exception",),
-    "locust:User": ("start", "run"),
+    "locust:User": ("start", "run", "on_start"),
     "locust:TaskSet": ("run", "wait", "on_stop"),
     "locust.argument_parser:LocustArgumentParser": ("_actions",),
     "locust.event:EventHook": ("fire", "_handlers"),

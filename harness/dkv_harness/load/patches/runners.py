@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from gevent import getcurrent, monkey, sleep
+from gevent import getcurrent, monkey, sleep, spawn
 from locust.runners import STATE_INIT, Runner, WorkerRunner
 from locust.stats import StatsCSVFileWriter
 
@@ -95,6 +95,12 @@ def delay_timer(web_ui: Any, wait: Callable[[], None]) -> None:
         inner()
 
     wrap(web_ui, "_stop_runners", stop)
+
+
+def restore_timer(web_ui: Any) -> None:
+    """Start the timer of ``delay_timer`` again if Locust has cancelled it, as its later versions do at each edit."""
+    if hasattr(web_ui, "_run_time_greenlet") and web_ui._run_time_greenlet is None:
+        web_ui._run_time_greenlet = spawn(web_ui._stop_runners)
 
 
 def is_hearing_workers(runner: Any) -> bool:

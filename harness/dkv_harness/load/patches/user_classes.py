@@ -31,12 +31,23 @@ def install(on_creation: Callable[[Any], None]) -> None:
 
 def _start(inner: Method, user: Any, group: Any) -> Any:
     user.run = RAISED.noting(USER, user.run)  # A link would come too late for ``sys.exit``.
+    is_listener = getattr(user, "is_listener", False)
+    if not is_listener:
+        wrap(user, "on_start", _on_start)
     greenlet = inner(user, group)
-    if not speaks_http(type(user)) and not getattr(user, "is_listener", False):
+    if not speaks_http(type(user)) and not is_listener:
         name = CALLS.classes[greenlet] = type(user).__name__
         CALLS.silent[greenlet] = time.perf_counter(), "", name  # Until its first request, its class names a stall.
     greenlet.rawlink(CALLS.user_ended)
     return greenlet
+
+
+def _on_start(inner: Method) -> None:
+    CALLS.in_on_start[getcurrent()] = time.perf_counter()
+    try:
+        inner()
+    finally:
+        CALLS.in_on_start.pop(getcurrent(), None)
 
 
 def _run_tasks(inner: Method, tasks: Any) -> None:

@@ -76,8 +76,10 @@ class CoordinatingRun(Run):
     """Checks the flags, leads each test to its end, and gives its verdict."""
 
     def __init__(self, environment: Any) -> None:
+        self._timer = RunTimer(flags.completed(environment.parsed_options))
         super().__init__(environment)
-        self._timer = RunTimer(self.options)
+        self._last_section = ""
+        """The page's section on the last test that was judged. A refused start leaves it on the page."""
         self.refusal = ""
         """Why the last test did not start."""
         self.verdict: Verdict | None = None
@@ -111,7 +113,7 @@ class CoordinatingRun(Run):
             listeners.add(hooks.quit, self.draw)
         if self.environment.web_ui:
             parts.exit_without({*page.GUARDED_VIEWS} - {*self.environment.web_ui.app.view_functions})
-            page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._phase is Phase.PREPARING)
+            page.extend(self.environment.web_ui, self.section, self._after_form, self._is_preparing, self._before_form)
             runners.delay_timer(self.environment.web_ui, self._timer.wait_until_over)
         super().listen(hooks)
 
@@ -123,6 +125,8 @@ class CoordinatingRun(Run):
     # Starting a test.
 
     def starting(self, **_: Any) -> None:
+        if self.environment.web_ui and not self.refusal:
+            self._last_section = self.section() if self.verdict else ""
         self.refusal = ""
         self._timer.restart()
         with self._ending:
@@ -200,20 +204,36 @@ class CoordinatingRun(Run):
         self.end()
         raise GreenletExit
 
-    def _on_form(self, form: Mapping[str, str]) -> str:
+    def _is_preparing(self) -> bool:
+        return self._phase is Phase.PREPARING
+
+    def _before_form(self, form: Mapping[str, str]) -> None:
+        """Note the form of Start or Edit, which Locust is about to apply."""
+        has_run_time = bool(form.get("run_time"))
+        if self._phase in (Phase.IDLE, Phase.OVER):
+            self._timer.note_start_form(has_run_time=has_run_time)
+            return
+        self._undone_edits = []
+        if has_run_time:
+            self._timer.note_edited_run_time()
+
+    def _after_form(self) -> str:
+        """Return why the test was refused, or "". Under a load shape, Locust has no timer for the run time."""
         self.hide_secrets()
-        self._timer.is_of_page = True
-        if not form.get("run_time"):
-            self.options.run_time = None  # Locust keeps that of an earlier test, but does not apply it.
+        has_timer = self._timer.is_of_page and self._timer.run_time_s and not self.environment.shape_class
+        if has_timer and self._phase is not Phase.OVER:
+            runners.restore_timer(self.environment.web_ui)
         return self.refusal
 
     def _clear(self) -> None:
         super()._clear()
-        self._observer = Observer(self.environment, self.options)
+        self._observer = Observer(self.environment, self.options, self._timer)
         self._added_before = 0
         self._stopped_s = math.inf
         self._is_page_cleared = False
         self._warnings: list[str] = []
+        self._undone_edits: list[str] = []
+        """Why the page's latest edit was not applied."""
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options, is_rate_of_fleet=self.plan.has_fleet and not self.plan.has_our_users)
         self._fleet_orders = Orders(uuid.uuid4().hex[:8])
@@ -277,9 +297,7 @@ class CoordinatingRun(Run):
         self._keeper.keep_step(step)
 
     def _warn(self, sentences: Iterable[str]) -> None:
-        for sentence in map(masked, sentences):
-            logging.getLogger(__name__).warning("dkv: %s", sentence)
-            self._warnings.append(sentence)
+        self._warnings += _logged(sentences)
 
     def _supervise(self) -> None:
         """Count the users, and follow the page's edits."""
@@ -287,7 +305,7 @@ class CoordinatingRun(Run):
             since_s = CLOCK.now_s()
             sleep(polling.POLL_S)
             self.window.user_s += self._observer.count_users() * (CLOCK.now_s() - max(since_s, self.window.began_s))
-            self._warn(self._edits.follow())
+            self._undone_edits += _logged(self._edits.follow())
 
     def _users(self) -> int:
         return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
@@ -331,6 +349,7 @@ class CoordinatingRun(Run):
         """After a test, the page's Reset removes dkv's section. The verdict still decides the exit code."""
         if self._phase is Phase.OVER:
             self._is_page_cleared = True
+            self._last_section = ""
 
     # Ending a test.
 
@@ -359,7 +378,7 @@ class CoordinatingRun(Run):
     def _stop(self) -> None:
         self._preload.forget()
         has_error = bool(self._course.trouble or self._events.error)
-        self._observer.note_stop(self.plan, self._course, self._timer, has_error=has_error)
+        self._observer.note_stop(self.plan, self._course, has_error=has_error)
         self._stopped_s = CLOCK.now_s()
         self._events.stop_clock()
         super()._stop()
@@ -440,7 +459,7 @@ class CoordinatingRun(Run):
             stored_keys=self._preload.stored_keys,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
-            unapplied=[*self.skipped_settings, *self._warnings],
+            unapplied=[*self.skipped_settings, *self._warnings, *self._undone_edits],
             has_cluster=bool(self._observer.record.observed.nodes),
             names=self.cluster.names(),
             faults=self._faults,
@@ -506,27 +525,41 @@ class CoordinatingRun(Run):
         if path.is_file() and path.stat().st_mtime - CLOCK.wall_lead_s >= self.timeline.zero_s:
             path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
 
+    def _note_open_requests(self) -> None:
+        self.collect()
+
     def section(self) -> str:
         """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""
         if self.refusal:
-            return page.banner("The test did not start", [self.refusal])
+            return page.refusal(self.refusal, self._last_section)
         if self._is_page_cleared or not self.timeline.users:
             return ""
         if self.verdict is not None:
             rows = self.verdict.costs
             top = page.verdict_banner(self.verdict) + page.cause_line(self.verdict.result)
         else:
+            if self.is_running:
+                self._note_open_requests()
             rows = self._events.rows_so_far()
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
-            top += page.banner("Not applied", self._warnings, page.AMBER)
+            top += page.banner("Not applied", [*self._warnings, *self._undone_edits], page.AMBER)
             top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
+        top += page.latest_event(rows)
         result = self.verdict.result if self.verdict else None
         section = page.section(
             self.timeline, rows, result, is_closed_loop=self.plan.is_closed_loop, conditions=self.cluster.conditions
         )
         fleet = self._observer.record.observed.fleet
         return page.headline(self.timeline.headline, is_over=self.verdict is not None, fleet=fleet) + top + section
+
+
+def _logged(sentences: Iterable[str]) -> list[str]:
+    """Log these warnings, and return them without their secrets."""
+    warnings = [*map(masked, sentences)]
+    for warning in warnings:
+        logging.getLogger(__name__).warning("dkv: %s", warning)
+    return warnings
 
 
 class LocalRun(CoordinatingRun, SendingRun):
@@ -617,6 +650,9 @@ class MasterRun(CoordinatingRun):
         if self.fleets:  # The writers are no users, so they do not count as users that still run.
             self.ledger.users[WRITERS] = Users(self.fleets.waits(), stopped_s=0.0)
         self._workers.collect()
+
+    def _note_open_requests(self) -> None:
+        """Do nothing, since the workers' regular reports have them."""
 
     def _stop(self) -> None:
         self._awaits_load = False

@@ -10,11 +10,13 @@ from typing import Any
 
 import locust
 
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.cluster import usage
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.options import settings
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pages import results
 from dkv_harness.load.roles.run_state import Run
@@ -22,6 +24,11 @@ from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.results import recording
 from dkv_harness.results.load_record import Observed
 from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
+from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.node_names import by_number
+
+LOG_LINES = 1_000
+"""How much of each node's log a failed run keeps. That is enough for several restarts and elections."""
 
 
 class Keeper:
@@ -31,6 +38,7 @@ class Keeper:
         self._run = run
         self._out: Path | None = None
         self._manifest: dict[str, Any] = {}
+        self._options_at_launch = dict(vars(run.options))
 
     def reserve(self) -> None:
         """Create the directory of ``--dkv-out``. Raises ValueError."""
@@ -89,10 +97,14 @@ class Keeper:
         classes = [*observed.kv_classes, *observed.other_classes]
         cell = results.cell_of(run.options, plan, classes, users, observed.nodes)
         manifest = self._manifest | self._settings(observed, rates)
+        manifest[results.SETTINGS] = settings.of_test(
+            run.options, self._options_at_launch, plan, verdict.load, run.environment.host, rates
+        )
+        logs = {} if verdict.held else _ends_of_logs(run.cluster.run_dir)
         listed = events.listed(plan.listed, verdict.costs)
         log = run.ledger.measured.log
         outcome = results.Outcome(
-            system, cell, manifest, verdict, run.timeline, summary, listed, log, run.ledger.folded
+            system, cell, manifest, verdict, run.timeline, summary, listed, log, run.ledger.folded, logs
         )
         results.write(path, outcome)
         yield f"plots: {path / results.PAGE}"
@@ -114,3 +126,11 @@ class Keeper:
             FAULTS: [*observed.active_faults] if observed.is_testbed else None,
             "definition": results.definition_of(run.options, plan, rates) | fleets,
         }
+
+
+def _ends_of_logs(run_dir: RunDir | None) -> dict[str, str]:
+    """Return the end of each testbed node's log, without secrets. A build deletes its cluster, and the logs with it."""
+    if run_dir is None:
+        return {}
+    names = sorted((home.name for home in run_dir.path.glob("nodes/*")), key=by_number)
+    return {name: "".join(f"{masked(line)}\n" for line in run_dir.log_tail(name, LOG_LINES)) for name in names}

@@ -12,6 +12,7 @@ from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.stopped_users import StoppedUsers
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.fleet.shape import shape_of
 from dkv_harness.load.options import flags
@@ -22,13 +23,16 @@ from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.verdict.differences import RAMP
 from dkv_harness.results.causes import Fault
 from dkv_harness.results.load_record import Asked, Ending, LoadRecord, Observed
+from dkv_harness.runtime.shared_clock import CLOCK
 
 
 class Observer:
     """The load of one test. ``spawned_users`` is the highest level that Locust has finished starting, or 0."""
 
-    def __init__(self, environment: Any, options: Any) -> None:
+    def __init__(self, environment: Any, options: Any, timer: RunTimer) -> None:
         self._environment = environment
+        self._timer = timer
+        self._stopped = StoppedUsers()
         self._options = options
         self._asked = Asked()
         self._observed = Observed()
@@ -75,7 +79,8 @@ class Observer:
     def count_users(self) -> int:
         """Note and return the number of Locust's users that run now."""
         running = int(self._environment.runner.user_count)
-        self._note(users=max(self._observed.users, running))
+        self._stopped.note(CLOCK.now_s(), self._target_users, running)
+        self._note(users=max(self._observed.users, running), stopped_users=self._stopped.count)
         if self._observed.fleets:
             self._note(instances=max(self._observed.instances, self._running_instances()))
         self._ask(users=max(self._target_users, self._asked.users if self._asked.shape else 0))
@@ -91,29 +96,31 @@ class Observer:
         self.spawned_users = max(self.spawned_users, users)
         self._completed_users = max(self._completed_users, self._target_users)
 
-    def note_stop(self, plan: flags.Plan, course: Course, timer: RunTimer, *, has_error: bool) -> None:
+    def note_stop(self, plan: flags.Plan, course: Course, *, has_error: bool) -> None:
         """Note how the test ends. Call it within ``test_stopping``. The page may have edited what was asked."""
         self.count_users()
         edited = asked_of(self._environment, self._options, plan)
         self._ask(
-            spawn_rate_per_s=edited.spawn_rate_per_s, run_time_s=edited.run_time_s, is_rate_ramp=edited.is_rate_ramp
+            spawn_rate_per_s=edited.spawn_rate_per_s,
+            run_time_s=self._timer.run_time_s,
+            is_rate_ramp=edited.is_rate_ramp,
         )
-        elapsed_s = course.measured_s if course.has_warm_up else timer.elapsed_s
-        ending = self._ending(plan, course.is_over, timer, elapsed_s)
+        elapsed_s = course.measured_s if course.has_warm_up else self._timer.elapsed_s
+        ending = self._ending(plan, course.is_over, elapsed_s)
         self._note(
             was_spawning=self._completed_users < self._asked.users,
             elapsed_s=elapsed_s,
             ending=Ending.ERROR if has_error and course.is_over else ending,
         )
 
-    def _ending(self, plan: flags.Plan, is_course_over: bool, timer: RunTimer, elapsed_s: float) -> Ending:
+    def _ending(self, plan: flags.Plan, is_course_over: bool, elapsed_s: float) -> Ending:
         if is_course_over and plan.events:
             return Ending.EVENTS
         if is_course_over:
             return Ending.SEARCH if plan.finds_limit else Ending.RATE_RAMP
         if runners.is_stopped_by_locustfile() and not plan.finds_limit:
             return Ending.LOCUSTFILE
-        if timer.is_over(elapsed_s):
+        if self._timer.is_over(elapsed_s):
             return Ending.RUN_TIME
         return Ending.SHAPE if elapsed_s and self._is_shape_over(plan) else Ending.STOPPED
 
@@ -134,6 +141,7 @@ class Observer:
         has_begun = self._observed.elapsed_s > 0
         self._note(
             measured_s=max(0.0, window.ended_s - measured.began_s) if has_begun else 0.0,
+            users_in_on_start=sum(users.in_on_start for users in measured.users.values()),
             idle_s=max(0.0, window.ended_s - measured.users_stopped_s),
             rate_per_s=shortfall.sent(window) / window.seconds if self._asked.rate_per_s and not course.steps else None,
             has_read_values=any(map(reading.latencies.successes, ("kv:get", "kv:scan"))),

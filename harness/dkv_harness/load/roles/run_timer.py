@@ -26,10 +26,23 @@ class RunTimer:
     def __init__(self, options: Any) -> None:
         self._options = options
         self.is_of_page = False
+        self._has_limit = True
+        """False if the page's field was empty. Locust then keeps an earlier run time in its options, but ignores it."""
         self.restart()
+
+    def note_start_form(self, *, has_run_time: bool) -> None:
+        """Note that the page starts the next test."""
+        self.is_of_page = True
+        self._has_limit = has_run_time
+
+    def note_edited_run_time(self) -> None:
+        """Note that a running test gets a new run time, which Locust counts from now."""
+        self._has_limit = True
+        self._edited_at_s = self.elapsed_s
 
     def restart(self) -> None:
         self._started_s = time.monotonic()
+        self._edited_at_s = 0.0
         self._preparing_from_s = math.inf
         self._prepared_s = math.inf
 
@@ -44,7 +57,8 @@ class RunTimer:
 
     @property
     def run_time_s(self) -> float | None:
-        return getattr(self._options, "run_time", None) or None
+        given_s: float | None = getattr(self._options, "run_time", None)
+        return self._edited_at_s + given_s if given_s and self._has_limit else None
 
     @property
     def elapsed_s(self) -> float:

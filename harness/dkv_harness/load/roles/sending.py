@@ -150,7 +150,7 @@ class SendingRun(Run):
         if not self.ledger.is_stopping:
             have_stopped = not self.pacer and not self.environment.runner.user_count
             users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
-            users = users._replace(silent_classes=CALLS.silent_classes())
+            users = users._replace(silent_classes=CALLS.silent_classes(), in_on_start=CALLS.count_long_starts())
         if self.pacer:
             users = users._replace(starting=self.pacer.starting, paced=self.pacer.paced_classes)
         of_fleets = self.fleets.waits() if self.fleets else []

@@ -103,8 +103,23 @@ def _of_nodes(asked: Asked, observed: Observed) -> Iterator[Difference]:
 def _of_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
     """At a rate, dkv adds its own users as needed, so their number does not matter."""
     is_closed_loop = not asked.rate_per_s or observed.other_classes
-    if not is_closed_loop or observed.users >= asked.users:
+    if not is_closed_loop:
         return
+    if observed.users < asked.users:
+        yield _fewer_at_once(asked, observed)
+    stopped = 0 if any(_of_idle_users(asked, observed)) else observed.stopped_users
+    if stopped:
+        yield _fewer_at_end(asked, stopped, "stopped early", "give them more work, and see the log for errors")
+    if hung := observed.users_in_on_start:
+        yield _fewer_at_end(asked, hung, "still in on_start", "they ran no task, so find out what on_start waits for")
+
+
+def _fewer_at_end(asked: Asked, missing: int, state: str, advice: str) -> Difference:
+    short = f"{missing:,} of {counted(asked.users, 'user')} {state}"
+    return Difference(Subject.USERS, f"the test ended with less load than asked, {short}: {advice}", _OF_LOAD, short)
+
+
+def _fewer_at_once(asked: Asked, observed: Observed) -> Difference:
     if not observed.was_spawning:
         why = "the others had stopped, or fixed_count allows no more"
     elif asked.shape:
@@ -114,7 +129,7 @@ def _of_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
     else:
         why = "raise the spawn rate (-r), or run for longer"
     short = f"{observed.users:,} of {counted(asked.users, 'user')}"
-    yield Difference(Subject.USERS, f"only {short} ran at once: {why}", _OF_LOAD, short)
+    return Difference(Subject.USERS, f"only {short} ran at once: {why}", _OF_LOAD, short)
 
 
 def _of_time(asked: Asked, observed: Observed) -> Iterator[Difference]:

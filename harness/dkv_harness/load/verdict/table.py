@@ -43,11 +43,7 @@ def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[Event
 
 def silences(ledger: Ledger) -> list[Request]:
     """Return, as open requests, the silences of users that have clients of their own."""
-    silent = [(wait, ledger.row(wait.method, wait.name)) for users in ledger.users.values() for wait in users.silent]
-    return [
-        Request(wait.began_s, wait.age_s, row.is_write, "", is_open=True, route=(row.name, wait.method))
-        for wait, row in silent
-    ]
+    return [ledger.as_open_request(wait) for wait in ledger.silent]
 
 
 def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:

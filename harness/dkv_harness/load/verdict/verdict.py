@@ -29,7 +29,8 @@ from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.results import event_costs, stalls_by_name
 from dkv_harness.results.causes import Profile
 from dkv_harness.results.load_record import LoadRecord
-from dkv_harness.results.record import Caveat, FailureMessage, Result
+from dkv_harness.results.record import Affects, Caveat, FailureMessage, Result
+from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean, table
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
@@ -111,7 +112,13 @@ class Verdict:
 
     @property
     def warnings(self) -> list[str]:
-        return [caveat.text for caveat in self.caveats]
+        return [caveat.text for caveat in self._all_caveats]
+
+    @property
+    def _all_caveats(self) -> list[Caveat]:
+        """The ``caveats``, and the warnings of the events' commands, which a terminal shows below their table."""
+        of_events = (Caveat(masked(text), (Affects.EVENTS,)) for text in event_costs.event_warnings(self.costs))
+        return [*self.caveats, *of_events]
 
     @property
     def _shown_step(self) -> Step:
@@ -143,7 +150,7 @@ class Verdict:
             limit=limit.record(self.steps, self.plan.terms, diagnosis) if self.steps else None,
             profile=self.profile,
             diagnosis=diagnosis,
-            warnings=tuple(self.caveats),
+            warnings=tuple(self._all_caveats),
             held=self.held,
             missed=tuple(self.missed),
             stored_keys=self.stored_keys,
@@ -256,7 +263,7 @@ class Verdict:
         """Return the last lines of a test: what has held, what was missed, and the verdict."""
         return [
             *self.met,
-            *(f"WARNING: {each}" for each in self.warnings),
+            *(f"WARNING: {each.text}" for each in self.caveats),
             *self.missed,
             f"verdict: {PASSED if self.held else FAILED}",
         ]

@@ -2,6 +2,7 @@
 
 const MODE_MS = 200;
 const REFRESH_MS = 2000; // as often as Locust refreshes its own statistics
+const ANSWER_MS = 8000; // a Locust that is merely busy answers sooner
 
 /** Locust has a switch of its own, and announces no change. The colour of its text tells the mode. */
 setInterval(() => {
@@ -25,13 +26,33 @@ function show(section, markup) {
   all('.banner').forEach((box, i) => { box.scrollTop = tops[i] ?? 0; });
 }
 
-async function refresh(section) {
+function markOutdated(section, answeredAt) {
+  if (document.getElementById('dkv-outdated')) return;
+  section.insertAdjacentHTML('beforebegin', `
+    <div class="dkv" id="dkv-outdated"><div class="banner" role="alert" style="--tone:var(--bad)"><b>Out of date</b>
+    Locust has not answered since ${answeredAt.toLocaleTimeString()}. This page shows the state at that time.
+    Check that Locust still runs, then reload the page.</div></div>`);
+}
+
+/** Return the section's markup, or null if Locust does not answer or asks for a login. */
+async function fetchMarkup(route) {
   try {
-    const reply = await fetch(section.dataset.route);
-    if (reply.ok && !reply.redirected) show(section, await reply.text());
-  } finally {
-    setTimeout(refresh, REFRESH_MS, section);
+    const reply = await fetch(route, { signal: AbortSignal.timeout(ANSWER_MS) });
+    return reply.ok && !reply.redirected ? await reply.text() : null;
+  } catch {
+    return null;
   }
 }
 
-document.querySelectorAll('#dkv').forEach(refresh); // a report has none
+async function refresh(section, answeredAt) {
+  const markup = await fetchMarkup(section.dataset.route);
+  setTimeout(refresh, REFRESH_MS, section, markup === null ? answeredAt : new Date());
+  if (markup === null) {
+    markOutdated(section, answeredAt);
+  } else {
+    document.getElementById('dkv-outdated')?.remove();
+    show(section, markup);
+  }
+}
+
+document.querySelectorAll('#dkv').forEach((section) => refresh(section, new Date())); // a report has none

@@ -1,0 +1,108 @@
+"""An event's row lasts as long as its outage, and the running page follows that outage."""
+
+import math
+from collections.abc import Callable, Iterator
+
+import pytest
+from dkv_harness.load.counters.ledger import Ledger, Users, Wait
+from dkv_harness.load.events.lengthening import Lengthening
+from dkv_harness.load.events.running_table import RunningTable
+from dkv_harness.load.pages import page
+from dkv_harness.load.verdict import table
+from dkv_harness.results.event_costs import REST, EventWindow, numbered
+
+QUIET = EventWindow("quiet", 1, 1, 5)
+KILL = EventWindow("kill", 5, 5.25, 9, done_s=5.25)
+START = EventWindow("start", 20, 20.25, 25, done_s=21)
+Answer = Callable[[float], tuple[float, str]]
+"""Gives the latency and the code of a request that is due at a time."""
+
+
+def refusing(from_s: float, to_s: float, every: int = 1) -> Answer:
+    return lambda due_s: (0.01, "DOWN" if from_s <= due_s < to_s and round(due_s * 20) % every == 0 else "")
+
+
+def hanging(from_s: float, to_s: float) -> Answer:
+    return lambda due_s: (to_s - due_s + 0.01 if from_s <= due_s < to_s else 0.01, "")
+
+
+def played(ledger: Ledger, answer: Answer, *pauses_s: float) -> Iterator[float]:
+    """Send 20 requests per second into the ledger, and yield at each of these times."""
+    ledger.keeps_requests = True
+    pending = sorted((step / 20 + answer(step / 20)[0], step / 20) for step in range(round(20 * pauses_s[-1])))
+    for now_s in pauses_s:
+        while pending and pending[0][0] <= now_s:
+            ended_s, due_s = pending.pop(0)
+            ledger.note(ended_s, ended_s - due_s, "GET", "look", answer(due_s)[1])
+        ledger.users[""] = Users([Wait(due_s, now_s - due_s, "GET", "look") for _, due_s in pending if due_s < now_s])
+        yield now_s
+
+
+def lengthening_of(ledger: Ledger) -> Lengthening:
+    return Lengthening(ledger.requests_since, lambda quiet: RunningTable(ledger).finished_row(quiet).normal)
+
+
+@pytest.mark.parametrize("asked_s", [[30], range(10, 31, 2)], ids=["at the end", "all along"])
+@pytest.mark.parametrize(
+    ("answer", "later", "ends_s"),
+    [
+        (refusing(5.25, 7.9), [], 9),
+        (refusing(15, 18), [], 9),
+        (refusing(5.25, 14.5), [], 15),
+        (refusing(5.25, 14.5, every=30), [], 14),
+        (hanging(5.25, 14.5), [], 15),
+        (refusing(5.25, 22), [START], 20),
+        (hanging(5.25, 22), [START], 20),
+        (refusing(5.25, math.inf), [], 30),
+        (refusing(5.25, math.inf, every=2), [], 28),
+    ],
+)
+def test_a_window_lasts_until_its_disturbance_ends_or_the_next_event_comes(answer, later, ends_s, asked_s) -> None:
+    lengthening = lengthening_of(ledger := Ledger(0))
+    for now_s in played(ledger, answer, *asked_s):
+        begun = [window for window in later if window.from_s < now_s]
+        quiet, kill, *others = lengthening.windows([QUIET, KILL, *begun], now_s)
+    assert (quiet, kill.to_s, others) == (QUIET, ends_s, later)
+
+
+@pytest.mark.parametrize(("to_s", "later", "recovery_ms"), [(14.5, [], 9_210), (22, [START], math.inf)])
+def test_a_lengthened_row_has_no_recovery_only_if_the_next_event_ends_its_outage(to_s, later, recovery_ms) -> None:
+    [now_s] = played(ledger := Ledger(0), refusing(5.25, to_s), 30)
+    quiet, kill, *_ = table.rows(ledger, [], lengthening_of(ledger).windows([QUIET, KILL, *later], now_s))
+    assert kill.recovery_ms == pytest.approx(recovery_ms)
+    assert not quiet.outside[REST].failures
+
+
+def test_a_window_stays_lengthened_after_its_requests_were_folded() -> None:
+    ledger = Ledger(0)
+    running = RunningTable(ledger)
+    lengthening = Lengthening(ledger.requests_since, lambda quiet: running.finished_row(quiet).normal)
+    for now_s in played(ledger, refusing(5.25, 199.5), *range(20, 401, 20)):
+        windows = lengthening.windows([QUIET, KILL], now_s)
+        list(ledger.fold(now_s, windows))
+    quiet, kill = table.rows(ledger, [], windows)
+    assert (kill.window.to_s, kill.is_incomplete, kill.failures) == (200, False, ledger_failures(ledger))
+    assert not quiet.outside[REST].failures
+
+
+def ledger_failures(ledger: Ledger) -> dict[str, int]:
+    return {code: count for (_, code), count in ledger.window.latencies.failures.items()}
+
+
+@pytest.mark.parametrize("answer", [refusing(5.25, 25.25), hanging(5.25, 25.25)], ids=["refusals", "a hang"])
+def test_the_running_table_has_every_failure_and_a_stall_that_grows_until_it_ends(answer) -> None:
+    running = RunningTable(ledger := Ledger(0))
+    for now_s in played(ledger, answer, *range(10, 41, 2)):
+        rows = running.rows([QUIET, KILL], now_s)
+        assert sum(row.failures.total() for _, row in numbered(rows)) == sum(ledger_failures(ledger).values())
+        assert rows[1].stall_ms == pytest.approx(1e3 * min(now_s - 5.25, 20.01))
+        assert rows[1].is_unfinished is (now_s < 27)
+
+
+def test_the_first_screen_has_the_latest_events_stall_and_failures_and_a_link() -> None:
+    [now_s] = played(ledger := Ledger(0), refusing(5.25, math.inf), 8.25)
+    lasting = EventWindow("kill <n1>", 5, 5.25)
+    markup = page.latest_event(RunningTable(ledger).rows([QUIET, lasting, EventWindow("heal")], now_s))
+    assert "Event 1, kill &lt;n1&gt;:" in markup
+    assert "stall 3.00 s, 60 failures so far" in markup
+    assert 'href="#dkv-events"' in markup
