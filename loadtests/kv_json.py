@@ -4,11 +4,11 @@ It talks to the node of ``--host``, or else to the cluster's first, and follows 
 """
 
 import random
-from typing import Any
 
 import dkv_harness.load.dkv_users  # noqa: F401 - adds the --dkv-… flags
 from dkv_harness.load.run import run_of
 from locust import FastHttpUser, constant, task
+from locust.env import Environment
 
 
 class JsonUser(FastHttpUser):
@@ -17,7 +17,7 @@ class JsonUser(FastHttpUser):
     wait_time = constant(0.02)
     path = "/"
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         """Use the cluster's access token and authority, but only for its own nodes."""
         cluster = run_of(environment).cluster
         access = cluster.access

@@ -11,10 +11,11 @@ import json
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from locust import User
 from locust.argument_parser import parse_locustfile_paths
+from locust.env import Environment
 
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.run import events, install
@@ -25,19 +26,23 @@ DESCRIBE = "--dkv-describe"
 class _Unset(argparse.Action):
     """Gives options their defaults again. Locust has no flag that undoes a switch of ``locust.conf``."""
 
-    def __call__(self, parser: Any, namespace: Any, names: Any, option_string: str | None = None) -> None:
+    def __call__(
+        self, parser: Any, namespace: argparse.Namespace, names: Any, option_string: str | None = None
+    ) -> None:
         for name in names.split(","):
             setattr(namespace, name, parser.get_default(name))
 
 
-def _is_for_fleet(options: Any, locustfiles: str) -> bool:
+def _is_for_fleet(options: argparse.Namespace, locustfiles: str) -> bool:
     """Whether the test would run a ``FleetUser`` and no ``KvUser``. Locust has imported the files by now."""
     paths = parse_locustfile_paths([file.strip() for file in locustfiles.split(",")])
     modules = filter(None, (sys.modules.get(Path(path).stem) for path in paths))
     found = [each for module in modules for each in vars(module).values() if isinstance(each, type)]
     users = [user for user in found if issubclass(user, User) and not user.abstract]
     test = SimpleNamespace(user_classes=[user for user in users if user.__name__ in options.user_classes] or users)
-    choices.drop_unnamed_users(test, argparse.Namespace(**vars(options) | {"locustfile": locustfiles}))
+    choices.drop_unnamed_users(
+        cast(Environment, test), argparse.Namespace(**vars(options) | {"locustfile": locustfiles})
+    )
     return any(map(choices.is_fleet, test.user_classes)) and not any(map(choices.is_ours, test.user_classes))
 
 

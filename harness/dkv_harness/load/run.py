@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 import sys
+from argparse import Namespace
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import locust
 from gevent import GreenletExit, get_hub, sleep, spawn
 from locust.argument_parser import DEFAULT_CONFIG_FILES
+from locust.env import Environment
 from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster, NoneNamed
@@ -32,11 +34,11 @@ events: Any = locust.events
 SEED = 1
 CONNECT_S = 1.0
 """How long a master that refuses its flags waits for workers, to tell them to quit. They dial ten times a second."""
-_without_runner: list[Any] = []
+_without_runner: list[Environment] = []
 """The environment of ``run_single_user``. It gets a ``Run`` only if its user needs the cluster."""
 
 
-def attach(environment: Any, *, waits: bool = False, may_get_host: bool = False) -> Run:
+def attach(environment: Environment, *, waits: bool = False, may_get_host: bool = False) -> Run:
     """Create ``environment.dkv``, and register it with Locust's hooks.
 
     Raises NoCluster and ValueError. If ``waits`` is true, a missing cluster is no error: the web UI can name one later.
@@ -59,20 +61,20 @@ def attach(environment: Any, *, waits: bool = False, may_get_host: bool = False)
                 )
             elif not (may_get_host and isinstance(error, NoneNamed)):
                 raise
-    environment.dkv = run
+    vars(environment)["dkv"] = run
     run.listen(environment.events)
     return run
 
 
-def run_of(environment: Any) -> SendingRun:
+def run_of(environment: Environment) -> SendingRun:
     """Return the environment's ``Run``. A script that runs Locust fires no ``init``, so its first user creates it."""
     if not hasattr(environment, "dkv"):
         # Beginning waits for the nodes. Meanwhile Locust may kill the caller, or create users in another greenlet.
-        environment.dkv_beginning = spawn(attach(environment).begin)
+        vars(environment)["dkv_beginning"] = spawn(attach(environment).begin)
     beginning = getattr(environment, "dkv_beginning", None)  # A greenlet is true until it has ended.
     if beginning and isinstance(refusal := beginning.get(), GreenletExit):
         raise refusal
-    run: SendingRun = environment.dkv
+    run: SendingRun = vars(environment)["dkv"]
     return run
 
 
@@ -86,7 +88,7 @@ def _give_host(user: Any) -> None:
         run.cluster.give_host(user)
 
 
-def _init(environment: Any, **_: Any) -> None:
+def _init(environment: Environment, **_: Any) -> None:
     if environment.runner is None:
         _without_runner.append(environment)
         return
@@ -102,22 +104,22 @@ def _init(environment: Any, **_: Any) -> None:
             sys.exit(flags.NeedsKvUser.EXIT_CODE)
         sys.exit(masked(f"dkv: {error}"))
     if hasattr(options, "locustfile"):
-        Exits(environment, environment.dkv.breaking_off).install()
+        Exits(environment, vars(environment)["dkv"].breaking_off).install()
     # gevent's clock did not advance during the imports. Update it, or Locust's --run-time would end that much early.
     get_hub().loop.update_now()
 
 
-def _init_worker(environment: Any, options: Any) -> None:
+def _init_worker(environment: Environment, options: Namespace) -> None:
     # With --processes, each worker would print its own JSON in addition to the master's.
     options.json = False
     options.json_file = None
-    if environment.runner.worker_state == STATE_INIT:
+    if cast(WorkerRunner, environment.runner).worker_state == STATE_INIT:
         attach(environment)
     else:
         run_of(environment)  # This worker joined a running test, and was told to spawn users before ``init``.
 
 
-def _init_leading(environment: Any, options: Any) -> None:
+def _init_leading(environment: Environment, options: Namespace) -> None:
     if getattr(options, "processes", None):
         end_forked_workers_at_exit(environment.stop_timeout or 0)
     skipped: list[str] = []
@@ -144,7 +146,7 @@ def _init_leading(environment: Any, options: Any) -> None:
     run.cluster.show_default()
 
 
-def _after_init(environment: Any, **_: Any) -> None:
+def _after_init(environment: Environment, **_: Any) -> None:
     if isinstance(run := getattr(environment, "dkv", None), Run):
         run.cluster.hide_default()
 

@@ -8,10 +8,11 @@ import os
 import random
 import sys
 import time
+from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, suppress
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import gevent
 
@@ -36,6 +37,9 @@ from dkv_harness.load.counters.timeline import Condition, Poll
 from dkv_harness.load.options import flags
 from dkv_harness.results.causes import Fault
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""
 
@@ -43,7 +47,7 @@ FOLLOW_S = 1.0
 class DkvCluster(UnderLoad):
     """A cluster of dkv. ``nodes`` chooses the node for a request, and is set once a cluster was found."""
 
-    def __init__(self, environment: Any, options: Any) -> None:
+    def __init__(self, environment: Environment, options: Namespace) -> None:
         super().__init__(environment, options)
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)

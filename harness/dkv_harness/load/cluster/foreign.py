@@ -6,6 +6,7 @@ import random
 import re
 import sys
 import tempfile
+from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
@@ -16,6 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import gevent
+from locust.env import Environment
 from locust.runners import LocalRunner, WorkerRunner
 
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -58,7 +60,7 @@ def nodes_of(host: str) -> tuple[Node, ...]:
 class Foreign(UnderLoad):
     """The nodes of another system, and its adapter."""
 
-    def __init__(self, environment: Any, options: Any) -> None:
+    def __init__(self, environment: Environment, options: Namespace) -> None:
         super().__init__(environment, options)
         self.nodes: tuple[Node, ...] = ()
         self._avoided: set[str] = set()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import sys
 import time
+from argparse import Namespace
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import NoCluster
@@ -13,6 +14,9 @@ from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.options.flags import Plan, are_keys_given
 from dkv_harness.load.pacing.choices import is_packaged
 from dkv_harness.runtime.masking import masked
+
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
 
 QUOTA_SHARE_MAX = 0.85
 """The keys that a user asks for must leave the store below this share of its quota, so that it still takes writes."""
@@ -24,10 +28,10 @@ ONLY_WORKLOAD = "here only --dkv-workload does that"
 class Preload:
     """The keys of one test. That test may be prepared twice, when Locust starts and when the load does."""
 
-    def __init__(self, options: Any, say: Callable[[str], None]) -> None:
+    def __init__(self, options: Namespace, say: Callable[[str], None]) -> None:
         self._options = options
         self._say = say
-        self._tried_for: tuple[str, int, int] | None = None
+        self._tried_for: tuple[str | None, int, int] | None = None
         """The host, the number of keys and the size of values."""
         self.why_not = ""
         """Why the keys were not written, if a user would expect that."""
@@ -46,7 +50,7 @@ class Preload:
         """Note that a load has changed the keys."""
         self._tried_for = None
 
-    def prepare(self, cluster: UnderLoad, environment: Any, plan: Plan) -> None:
+    def prepare(self, cluster: UnderLoad, environment: Environment, plan: Plan) -> None:
         """Write the keys where that does no harm, and otherwise note why not. Raises NoCluster only for a workload.
 
         Only a workload writes to a cluster outside the testbed. A locustfile's users may have keys of their own, so
@@ -82,7 +86,7 @@ class Preload:
         self.prefixed_keys = cluster.key_count(records.PREFIX) if needs_prefixed else None
         self.counted_keys = self.prefixed_keys if self.stored_keys is None else self.stored_keys
 
-    def write_if_fitting(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
+    def write_if_fitting(self, cluster: UnderLoad, host: str | None, plan: Plan) -> None:
         """Write the keys, unless that would leave the store too little room, or take long without being asked for."""
         if self._tried_for == self._wanted(host, plan):
             return
@@ -107,10 +111,10 @@ class Preload:
             return f"{keys:,} keys would fill {share:.0%} of the quota, and the limit is {QUOTA_SHARE_MAX:.0%}"
         return ""
 
-    def _wanted(self, host: str, plan: Plan) -> tuple[str, int, int]:
+    def _wanted(self, host: str | None, plan: Plan) -> tuple[str | None, int, int]:
         return host, self._options.dkv_keys, plan.value_bytes
 
-    def write(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
+    def write(self, cluster: UnderLoad, host: str | None, plan: Plan) -> None:
         """Write each key once. Raises NoCluster only for a workload, since any other test can do without the keys."""
         options = self._options
         wanted = self._wanted(host, plan)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
+from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dkv.notation import counted
 from dkv_harness.cluster import crashes
@@ -26,6 +27,9 @@ from dkv_harness.load.patches.raised import package_of
 from dkv_harness.results.causes import Fault
 from dkv_harness.systems.adapter import Node
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 FILL_S = 30.0
 """The timeout for preloading one batch of records, with retries. It allows for an election and a slow disk."""
 Batches = Iterator[list[dict[str, Any]]]
@@ -37,7 +41,7 @@ class UnderLoad(ABC):
     ``DkvCluster`` does that for dkv, and ``Foreign`` for the system of an adapter.
     """
 
-    def __init__(self, environment: Any, options: Any) -> None:
+    def __init__(self, environment: Environment, options: Namespace) -> None:
         self._environment = environment
         self._options = options
         self.access = OPEN
@@ -117,7 +121,7 @@ class UnderLoad(ABC):
         is_ordinary = self._are_users_ordinary
         users = environment.user_classes
         with_host = [user for user in users if user.host not in self._given]
-        named = next((user.host for user in with_host if self._may_name_cluster(user)), "")
+        named = next((user.host or "" for user in with_host if self._may_name_cluster(user)), "")
         is_same = self.has_nodes and named in ("", self._named_by_class)
         if is_same and (self.addresses or not events) and (is_ordinary or not self._for_application):
             self._learn_nodes()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import gevent.event
 from gevent import sleep
@@ -29,6 +29,9 @@ from dkv_harness.load.verdict import failures
 from dkv_harness.results.request_log import Request
 from dkv_harness.runtime.shared_clock import CLOCK
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 LOWERINGS_MAX = 3
 """How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
 ORDER_S = 1.5
@@ -43,7 +46,7 @@ OVERTIME_POLL_S = 0.25
 class Steered(Paced, Protocol):
     """What ``Course`` needs of the run."""
 
-    environment: Any
+    environment: Environment
     plan: flags.Plan
     tasks: Group
 

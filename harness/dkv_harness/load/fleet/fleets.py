@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from gevent import sleep
 from gevent.pool import Group
@@ -26,6 +26,9 @@ from dkv_harness.load.fleet.stores import DkvStore, Store
 from dkv_harness.load.fleet.writer import Writer
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.runtime.shared_clock import CLOCK
+
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
 
 CHECK_S = 0.25
 
@@ -45,7 +48,7 @@ class Fleets:
     """``orders`` returns the latest ones, which a worker gets from its master."""
 
     def __init__(
-        self, environment: Any, cluster: UnderLoad, plan: Plan, timeout_s: float, orders: Callable[[], Orders]
+        self, environment: Environment, cluster: UnderLoad, plan: Plan, timeout_s: float, orders: Callable[[], Orders]
     ) -> None:
         self._environment = environment
         self._cluster = cluster

@@ -5,8 +5,8 @@ It also computes the current request rate, which such an edit or a ramp may chan
 
 from __future__ import annotations
 
+from argparse import Namespace
 from collections.abc import Iterator
-from typing import Any
 
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.stages import level_at
@@ -27,7 +27,7 @@ class Edits:
     results show the flags that really applied. ``rates`` lists every value of ``--dkv-rate`` that has applied.
     """
 
-    def __init__(self, options: Any, *, is_rate_of_fleet: bool = False) -> None:
+    def __init__(self, options: Namespace, *, is_rate_of_fleet: bool = False) -> None:
         self._options = options
         self._is_rate_of_fleet = is_rate_of_fleet
         self._fixed = {name: getattr(options, f"dkv_{name}") for name in FIXED}

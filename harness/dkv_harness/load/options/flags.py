@@ -62,7 +62,9 @@ class NeedsKvUser(ValueError):
 class _Joined(argparse.Action):
     """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
 
-    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+    def __call__(
+        self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: str | None = None
+    ) -> None:
         before = getattr(namespace, self.dest, "")
         setattr(namespace, self.dest, f"{before}{self.const}{value}" if before and value else value)
 
@@ -70,12 +72,14 @@ class _Joined(argparse.Action):
 class _GivenKeys(argparse.Action):
     """Notes that the number of keys was given, since it may equal the default."""
 
-    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+    def __call__(
+        self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: str | None = None
+    ) -> None:
         namespace.dkv_keys = value
         namespace.dkv_keys_given = True
 
 
-def are_keys_given(options: Any) -> bool:
+def are_keys_given(options: argparse.Namespace) -> bool:
     """Whether the user has chosen the number of keys. A script and Locust's page set it without the parser.
 
     ``measure`` clears ``dkv_keys_given`` for a number that it has chosen itself.
@@ -83,13 +87,13 @@ def are_keys_given(options: Any) -> bool:
     return bool(getattr(options, "dkv_keys_given", options.dkv_keys != KEYS))
 
 
-def note_typed_keys(options: Any, typed: str) -> None:
+def note_typed_keys(options: argparse.Namespace, typed: str) -> None:
     """Note the field of Locust's page. Any edit counts as given, even ``10k`` in place of the default."""
     if typed != str(options.dkv_keys):
         options.dkv_keys_given = True
 
 
-def given(options: Any) -> list[str]:
+def given(options: argparse.Namespace) -> list[str]:
     """Return the names of dkv's flags that differ from their defaults, and ``--dkv-keys`` whenever it was given."""
     defaults = vars(completed(None))
     is_given = {name: getattr(options, name) != default for name, default in defaults.items()}
@@ -190,7 +194,7 @@ def _workload(text: str) -> str:
     return f"ycsb-{text.lower()}" if len(text) == 1 else text.lower()
 
 
-def completed(options: Any) -> Any:
+def completed(options: argparse.Namespace | None) -> argparse.Namespace:
     """Add the default of each missing flag to ``options``, and return it. A script that runs Locust may pass None."""
     parser = argparse.ArgumentParser()
     add_flags(parser)
@@ -242,7 +246,9 @@ class Plan:
         return "; ".join(map(str, self.events))
 
 
-def plan_of(options: Any, *, can_pace: bool = True, has_fleet: bool = False, listed: str | None = None) -> Plan:
+def plan_of(
+    options: argparse.Namespace, *, can_pace: bool = True, has_fleet: bool = False, listed: str | None = None
+) -> Plan:
     """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
 
     ``can_pace`` says that some of the users are dkv's, which alone can keep a rate. ``listed`` replaces
@@ -299,7 +305,7 @@ def plan_of(options: Any, *, can_pace: bool = True, has_fleet: bool = False, lis
     )
 
 
-def _await_s(options: Any) -> float:
+def _await_s(options: argparse.Namespace) -> float:
     timeout_s: float = options.dkv_timeout
     has_workers = getattr(options, "master", False) or getattr(options, "worker", False)
     return min(timeout_s, WORKER_AWAIT_S_MAX) if has_workers else timeout_s
@@ -316,7 +322,7 @@ def parse_read_share(text: str) -> float:
     raise ValueError(f"--dkv-read-share {text}: expected a fraction from 0 to 1, such as 0.9 or 90%")
 
 
-def _read_share(options: Any) -> float | None:
+def _read_share(options: argparse.Namespace) -> float | None:
     text = str(options.dkv_read_share).strip()
     if not text:
         return None
@@ -327,11 +333,11 @@ def _read_share(options: Any) -> float | None:
     return parse_read_share(text)
 
 
-def _has_tags(options: Any) -> bool:
+def _has_tags(options: argparse.Namespace) -> bool:
     return bool(getattr(options, "tags", None) or getattr(options, "exclude_tags", None))
 
 
-def _client(options: Any, events: tuple[Event, ...]) -> str:
+def _client(options: argparse.Namespace, events: tuple[Event, ...]) -> str:
     if options.dkv_client not in CLIENTS:
         raise ValueError(f"--dkv-client {options.dkv_client}: expected one of {', '.join(CLIENTS)}")
     if options.dkv_client == AUTO:
@@ -341,7 +347,7 @@ def _client(options: Any, events: tuple[Event, ...]) -> str:
     return str(options.dkv_client)
 
 
-def _events(listed: str, options: Any, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+def _events(listed: str, options: argparse.Namespace, terms: tuple[Term, ...]) -> tuple[Event, ...]:
     try:
         events = parse_events(listed) if listed.strip() else ()
     except ValueError as error:
@@ -399,7 +405,7 @@ def parse_rate(value: object) -> tuple[float | None, tuple[Stage, ...]]:
     return rate_per_s, ()
 
 
-def _chosen_workload(options: Any) -> ycsb.Workload | None:
+def _chosen_workload(options: argparse.Namespace) -> ycsb.Workload | None:
     if options.dkv_workload == NO_WORKLOAD:
         return None
     if options.dkv_workload not in ycsb.WORKLOADS:

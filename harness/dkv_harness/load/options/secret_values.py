@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from functools import cache
 from typing import Any
 
@@ -11,7 +12,7 @@ from dkv_harness.load.patches import parts
 from dkv_harness.runtime import masking
 
 
-def hide(options: Any) -> None:
+def hide(options: Namespace) -> None:
     """Hide the values of options that have ``is_secret`` or a secret's name, and the credentials in all others."""
     for name, value in vars(options).items():
         argument = _arguments().get(name)

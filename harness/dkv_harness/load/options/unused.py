@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
+from argparse import Namespace
 from collections.abc import Iterator
-from typing import Any
 
 from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.load.counters.requirement import parse_requirement
@@ -12,7 +12,7 @@ from dkv_harness.load.counters.requirement import parse_requirement
 _SETTING = re.compile(r"^[ \t-]*dkv-(events|require)[ \t=:]+(.*?)(?:[ \t]+;(.*?))?(?:[ \t]#.*)?\s*?$", re.MULTILINE)
 
 
-def in_configuration(file: str, text: str, options: Any) -> Iterator[str]:
+def in_configuration(file: str, text: str, options: Namespace) -> Iterator[str]:
     """Yield a sentence for each part of the events or the requirement in a ``locust.conf`` that Locust has skipped.
 
     Locust reads only a setting's last line, and takes what follows " ;" for a comment. Raises ValueError if such a

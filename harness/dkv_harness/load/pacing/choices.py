@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import PurePath
 from typing import Any
 
 from locust import LoadTestShape
+from locust.env import Environment
 from locust.runners import WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
+from dkv_harness.load.patches.runners import runner_of
 
 FLEET_OPERATIONS = ("watch", "lease")
 PROPOSED_USERS = 12
@@ -67,14 +70,14 @@ def is_addable(user: Any) -> bool:
     return is_ours(user) and not user.fixed_count
 
 
-def left_out(environment: Any) -> list[str]:
+def left_out(environment: Environment) -> list[str]:
     """Return a warning for each class that gets no user at a rate. Under a shape it may still get one."""
-    counts = environment.runner.target_user_classes_count
+    counts = runner_of(environment).target_user_classes_count
     idle = [user for user in environment.user_classes if not is_addable(user) and not counts.get(user.__name__)]
     return [] if environment.shape_class else [f"{user.__name__} has no user: raise -u" for user in idle]
 
 
-def propose_users(environment: Any, options: Any) -> None:
+def propose_users(environment: Environment, options: Namespace) -> None:
     """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
     has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
     if has_form and getattr(options, "num_users", 0) is None and all(map(uses_cluster, environment.user_classes)):
@@ -82,7 +85,7 @@ def propose_users(environment: Any, options: Any) -> None:
         options.spawn_rate = options.spawn_rate or PROPOSED_SPAWN_RATE
 
 
-def follow_ramp(environment: Any, options: Any) -> None:
+def follow_ramp(environment: Environment, options: Namespace) -> None:
     """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
     if not options.dkv_ramp:
         return
@@ -92,7 +95,7 @@ def follow_ramp(environment: Any, options: Any) -> None:
     environment.shape_class.runner = environment.runner
 
 
-def fit_users(environment: Any, system: str, operations: Sequence[str]) -> None:
+def fit_users(environment: Environment, system: str, operations: Sequence[str]) -> None:
     """Remove the tasks that need more than ``operations``, for a test of a system other than dkv.
 
     Raises ValueError for a user class that cannot run. A worker does not, since it has the classes of all tests.
@@ -110,7 +113,7 @@ def fit_users(environment: Any, system: str, operations: Sequence[str]) -> None:
         user.tasks = tasks or user.tasks
 
 
-def drop_unnamed_users(environment: Any, options: Any) -> None:
+def drop_unnamed_users(environment: Environment, options: Namespace) -> None:
     """Remove user classes that set ``only_by_name_or_file``, unless they or their locustfiles are named.
 
     They are kept if no other class would be left. Giving them a weight of 0 would not do: Locust discards such a class
@@ -130,7 +133,7 @@ def drop_unnamed_users(environment: Any, options: Any) -> None:
     environment.user_classes[:] = list(filter(stays, environment.user_classes)) or environment.user_classes
 
 
-def drop_idle_users(environment: Any, options: Any) -> None:
+def drop_idle_users(environment: Environment, options: Namespace) -> None:
     """Remove the user classes that the tags leave without a task: Locust would start them, and they would fail.
 
     Raises ValueError if no class is left and dkv's users were among them. For other users Locust has its own message.

@@ -12,7 +12,6 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from time import perf_counter, process_time
 from typing import Any
 
@@ -20,6 +19,7 @@ import gevent
 from gevent.hub import Waiter
 from gevent.lock import Semaphore
 from gevent.pool import Group
+from locust.env import Environment
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
@@ -28,7 +28,9 @@ from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
+from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import RAISED, USER
+from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.runtime import linux
 
 USERS_MAX = 1_000
@@ -67,7 +69,7 @@ class Pacer:
     make their TLS handshakes within their requests, where ``handshakes`` cannot pace them.
     """
 
-    def __init__(self, environment: Any, window: Callable[[], Window], *, users_dial: bool = False) -> None:
+    def __init__(self, environment: Environment, window: Callable[[], Window], *, users_dial: bool = False) -> None:
         self._environment = environment
         self._window = window
         self._schedule: Schedule | None = None
@@ -101,7 +103,7 @@ class Pacer:
 
     def is_ready(self) -> bool:
         """Return whether the initial users are running and connected, so that measuring can begin. It stays true."""
-        runner = self._environment.runner
+        runner = runner_of(self._environment)
         self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
         return self._was_ready
 
@@ -123,7 +125,7 @@ class Pacer:
     def provide(self, users: Mapping[str, float]) -> None:
         """Add users until there are so many of each class, or the same part of each number if they are too many."""
         self._provided = users
-        running = self._added_by_class + Counter(self._environment.runner.user_classes_count)
+        running = self._added_by_class + Counter(runner_of(self._environment).user_classes_count)
         part = USERS_MAX / max(USERS_MAX, sum(users.values()))
         for name, count in users.items():
             if is_addable(self._environment.user_classes_by_name[name]):
@@ -297,7 +299,7 @@ class Pacer:
         return [name for name in self._mix.shares if not classes[name].fixed_count] if self._has_room() else []
 
     def _has_room(self) -> bool:
-        return bool(len(self._added) + self._environment.runner.user_count < USERS_MAX)
+        return bool(len(self._added) + runner_of(self._environment).user_count < USERS_MAX)
 
     def _add_missing_class(self, now_s: float) -> None:
         """Add a user to a class that is behind its share and has no idle user, so that the mix of requests is kept."""
@@ -319,7 +321,7 @@ class Pacer:
             return
         self._window().counts["added"] += 1
         user = self._environment.user_classes_by_name[name](self._environment)
-        user.on_start = partial(self._run_on_start, user.on_start)
+        wrap(user, "on_start", self._run_on_start)
         self._await_first_request(user.start(self._added), name)
         self._added.discard(gevent.getcurrent())  # This greenlet was a placeholder for the user.
 

@@ -8,15 +8,16 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from gevent import sleep
+from locust.env import Environment
 from locust.runners import STATE_RUNNING
 
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.choices import is_addable, is_ours
 from dkv_harness.load.pacing.mix import by_weight
 from dkv_harness.load.patches import runners
+from dkv_harness.load.patches.runners import runner_of
 
 SHARE_S = 0.02
 """How often the rate is offered again, which divides it among the processes that can send at that moment."""
@@ -38,7 +39,7 @@ class Rates:
     that has died cannot report what it failed to send.
     """
 
-    def __init__(self, environment: Any, offer: Offer, window: Callable[[], Window]) -> None:
+    def __init__(self, environment: Environment, offer: Offer, window: Callable[[], Window]) -> None:
         self._environment = environment
         self._offer = offer
         self._window = window
@@ -70,7 +71,7 @@ class Rates:
     def mix(self, now_s: float) -> dict[str, float]:
         """Return the users of each ``KvUser`` class, in fractions. They decide its share of the requests."""
         if now_s - self._counted_s >= MIX_S:
-            runner = self._environment.runner
+            runner = runner_of(self._environment)
             counts = runner.target_user_classes_count
             if runner.state != STATE_RUNNING:
                 counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count

@@ -7,8 +7,9 @@ would queue for them, and the test would measure that queue.
 from __future__ import annotations
 
 import time
+from argparse import Namespace
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from typing import Protocol
 
 from gevent import sleep
 
@@ -30,7 +31,7 @@ POLL_S = 0.05
 class Paced(Protocol):
     """What a warm-up and a search need of the run."""
 
-    options: Any
+    options: Namespace
     ledger: Ledger
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool: ...

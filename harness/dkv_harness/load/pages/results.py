@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import os
+from argparse import Namespace
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -87,7 +88,7 @@ class Outcome:
     """The end of each node's log, by the node's name."""
 
 
-def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
+def cell_of(options: Namespace, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
     """Describe the test's workload as a ``Cell``, by which ``compare`` pairs tests. Users count as its connections."""
     operation = "+".join(sorted(user_names))
     if plan.workload:
@@ -103,7 +104,7 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
     return cell if plan.has_our_users else cell.without_keys()
 
 
-def load_of(options: Any, plan: Plan) -> dict[str, Any]:
+def load_of(options: Namespace, plan: Plan) -> dict[str, Any]:
     """Return the flags that shape the load but have no field in ``Cell``. ``compare`` warns if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
     load |= {"reads": options.dkv_reads} if options.dkv_system == "dkv" else {}
@@ -112,7 +113,7 @@ def load_of(options: Any, plan: Plan) -> dict[str, Any]:
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
 
 
-def definition_of(options: Any, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
+def definition_of(options: Namespace, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
     """Describe what the test's workload means, where one cell could stand for several different loads.
 
     ``compare`` refuses to judge two runs whose descriptions differ, so change the wording whenever a workload changes.

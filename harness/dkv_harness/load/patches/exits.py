@@ -8,17 +8,20 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gevent import get_hub
 
 from dkv_harness.load.patches.raised import DEFECT, RAISED, package_of
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 
 class Exits:
     """Calls ``breaking_off`` with each exit that skips Locust's shutdown, so that it can report or change the code."""
 
-    def __init__(self, environment: Any, breaking_off: Callable[[SystemExit], None]) -> None:
+    def __init__(self, environment: Environment, breaking_off: Callable[[SystemExit], None]) -> None:
         self._environment = environment
         self._breaking_off = breaking_off
         self._has_shut_down = False
@@ -26,7 +29,7 @@ class Exits:
     def install(self) -> None:
         """Wrap gevent's hub and Locust's last two events. Call it once, and only under Locust's own command."""
         hub = get_hub()
-        hooks = self._environment.events
+        hooks: Any = self._environment.events  # Their methods are replaced.
         hub.handle_system_error = partial(self._on_system_error, hub.handle_system_error)
         hooks.quitting.fire = partial(self._fire, hooks.quitting, hooks.quitting.fire)
         hooks.quit.fire = partial(self._fire_quit, hooks.quit, hooks.quit.fire)

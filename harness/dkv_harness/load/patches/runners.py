@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from gevent import getcurrent, monkey, sleep, spawn
+from locust.env import Environment
 from locust.runners import STATE_INIT, Runner, WorkerRunner
 from locust.stats import StatsCSVFileWriter
 
@@ -19,6 +20,12 @@ TICK_S = 1.0
 """How often Locust asks a shape."""
 POLL_S = 0.01
 """How often a shape that is held looks whether its test has begun, and a worker that exits looks for a message."""
+
+
+def runner_of(environment: Environment) -> Runner:
+    """Return the runner of an environment that runs tests."""
+    assert environment.runner is not None, "only run_single_user has no runner, and it starts no test"
+    return environment.runner
 
 
 def install(before_connecting: Callable[[Any], None]) -> None:
@@ -72,12 +79,12 @@ def leave_out(stats: Any, seconds: float) -> None:
     stats.total.start_time += seconds
 
 
-def chosen_classes(environment: Any) -> Sequence[Any]:
+def chosen_classes(environment: Environment) -> Sequence[Any]:
     """Return the user classes that a shape or a script has chosen to start.
 
     A ``dispatcher_class`` would not do, since a script's dispatcher is there before dkv hears of the test.
     """
-    dispatcher = environment.runner._users_dispatcher
+    dispatcher = runner_of(environment)._users_dispatcher
     chosen: Sequence[Any] = getattr(dispatcher, "_user_classes", environment.user_classes)
     return chosen
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gevent import GreenletExit, sleep, spawn
 from gevent.lock import RLock
@@ -37,6 +37,7 @@ from dkv_harness.load.pages import page
 from dkv_harness.load.patches import listeners, parts, runners
 from dkv_harness.load.patches.exits import is_success
 from dkv_harness.load.patches.raised import DEFECT, RAISED
+from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles import exceptions, summary, worker_clock
 from dkv_harness.load.roles.keeping import Keeper
 from dkv_harness.load.roles.observing import Observer
@@ -54,6 +55,9 @@ from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
+
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
 
 WRITERS = "writers"
 """Stands for a master among the processes of its ledger. Only the writers of fleets send from there."""
@@ -75,7 +79,7 @@ class Phase(Enum):
 class CoordinatingRun(Run):
     """Checks the flags, leads each test to its end, and gives its verdict."""
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         self._timer = RunTimer(flags.completed(environment.parsed_options))
         super().__init__(environment)
         self._last_section = ""
@@ -112,7 +116,8 @@ class CoordinatingRun(Run):
         if getattr(self.options, "html_file", None):
             listeners.add(hooks.quit, self.draw)
         if self.environment.web_ui:
-            parts.exit_without({*page.GUARDED_VIEWS} - {*self.environment.web_ui.app.view_functions})
+            app = self.environment.web_ui.app
+            parts.exit_without({*page.GUARDED_VIEWS} - {*(app.view_functions if app else ())})
             page.extend(self.environment.web_ui, self.section, self._after_form, self._is_preparing, self._before_form)
             runners.delay_timer(self.environment.web_ui, self._timer.wait_until_over)
         super().listen(hooks)
@@ -213,7 +218,7 @@ class CoordinatingRun(Run):
         if self._phase in (Phase.IDLE, Phase.OVER):
             self._timer.note_start_form(has_run_time=has_run_time)
             return
-        self._undone_edits = []
+        self._undone_edits.clear()
         if has_run_time:
             self._timer.note_edited_run_time()
 
@@ -308,12 +313,12 @@ class CoordinatingRun(Run):
             self._undone_edits += _logged(self._edits.follow())
 
     def _users(self) -> int:
-        return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
+        return int(runner_of(self.environment).user_count + self._added_before + self.window.counts["added"])
 
     def spawned(self, user_count: int, **_: Any) -> None:
         """Note that all users of a level run. With ``--reset-stats``, reset the statistics if the load still rises."""
         self._observer.note_spawned(user_count)
-        wanted = self.environment.runner.target_user_count
+        wanted = runner_of(self.environment).target_user_count
         have_events_begun = self.plan.events and self._course.all_spawned.is_set()
         if self._leaves_out_rise and not have_events_begun and self._rise.continues_to(wanted):
             logging.getLogger(__name__).info("Resetting stats")
@@ -328,7 +333,7 @@ class CoordinatingRun(Run):
 
     def _note_hold(self, users: int) -> None:
         sleep(HOLD_S)
-        if self.environment.runner.target_user_count == users:
+        if runner_of(self.environment).target_user_count == users:
             self._rise.held(users)
 
     def cut(self) -> Window:
@@ -354,7 +359,7 @@ class CoordinatingRun(Run):
     # Ending a test.
 
     def _end_test(self) -> None:
-        runner = self.environment.runner
+        runner = runner_of(self.environment)
         web_ui = self.environment.web_ui
         if not self.is_running:
             return
@@ -392,7 +397,7 @@ class CoordinatingRun(Run):
                 self.report()
         # Locust only stops a test that has lost its last worker or raised StopTest, and would then wait for ever.
         if self._is_last_test() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
-            spawn(self.environment.runner.quit)
+            spawn(runner_of(self.environment).quit)
 
     def _is_last_test(self) -> bool:
         """Whether Locust has nothing left to do after this test. Otherwise a locustfile may start another."""
@@ -401,7 +406,7 @@ class CoordinatingRun(Run):
     def quitting(self, **_: Any) -> None:
         """Stop a test that still runs when Locust quits, as after a signal."""
         if self.is_running:
-            self.environment.runner.stop()
+            runner_of(self.environment).stop()
         with self._ending:
             self._events.finish()
 
@@ -425,7 +430,7 @@ class CoordinatingRun(Run):
 
     def breaking_off(self, error: SystemExit) -> None:
         if is_success(error) and self._phase is not Phase.IDLE:
-            unjudged = "dkv: sys.exit() ended the test before its verdict; end a test by environment.runner.quit()"
+            unjudged = "dkv: sys.exit() ended the test before its verdict; end a test by runner_of(environment).quit()"
             error.code = unjudged if self.verdict is None else self.verdict.exit_code
 
     def _after_verdict(self) -> Iterator[Reason]:
@@ -569,7 +574,7 @@ class LocalRun(CoordinatingRun, SendingRun):
 class MasterRun(CoordinatingRun):
     """The master: it divides the rate among its workers, and adds up what they measure."""
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
         self._workers = Workers(environment.runner, self.receive)
         self._lost_workers = False
@@ -589,7 +594,7 @@ class MasterRun(CoordinatingRun):
 
     def _reset_everywhere(self) -> None:
         super()._reset_everywhere()
-        self.environment.runner.send_message(RESET)
+        runner_of(self.environment).send_message(RESET)
 
     def _start(self) -> None:
         super()._start()
@@ -624,7 +629,7 @@ class MasterRun(CoordinatingRun):
             default_host=self.cluster.default_host,
             fleet=self._fleet_orders if self.plan.has_fleet else None,
         )
-        self.environment.runner.send_message(BRIEFING, briefing, client_id)
+        runner_of(self.environment).send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         return self._workers.share(rate_per_s, users)
@@ -671,7 +676,7 @@ class MasterRun(CoordinatingRun):
     def quitting(self, **_: Any) -> None:
         if self.is_running:
             self._is_dismissing = True
-            self.environment.runner.quit()
+            runner_of(self.environment).quit()
         super().quitting()
 
     def breaking_off(self, error: SystemExit) -> None:

@@ -19,6 +19,7 @@ from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.options import settings
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pages import results
+from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.results import recording
@@ -93,7 +94,7 @@ class Keeper:
             history = recorded_clients.keep(path / results.HISTORY, judged, system, events.seen().acts)
             yield f"history: {history}"
         # ``compare`` pairs runs by their cells, so a cell has the users that were asked for if not all were started.
-        users = spawned_users or run.environment.runner.target_user_count
+        users = spawned_users or runner_of(run.environment).target_user_count
         classes = [*observed.kv_classes, *observed.other_classes]
         cell = results.cell_of(run.options, plan, classes, users, observed.nodes)
         manifest = self._manifest | self._settings(observed, rates)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from gevent import getcurrent
@@ -19,17 +20,21 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches import runners
 from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
+from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.verdict.differences import RAMP
 from dkv_harness.results.causes import Fault
 from dkv_harness.results.load_record import Asked, Ending, LoadRecord, Observed
 from dkv_harness.runtime.shared_clock import CLOCK
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 
 class Observer:
     """The load of one test. ``spawned_users`` is the highest level that Locust has finished starting, or 0."""
 
-    def __init__(self, environment: Any, options: Any, timer: RunTimer) -> None:
+    def __init__(self, environment: Environment, options: Namespace, timer: RunTimer) -> None:
         self._environment = environment
         self._timer = timer
         self._stopped = StoppedUsers()
@@ -65,7 +70,7 @@ class Observer:
             why_not_preloaded=preload.why_not,
             kv_classes=tuple(user.__name__ for user in ours),
             other_classes=tuple(user.__name__ for user in classes if user not in ours),
-            takes_workload=any(user.takes_workload for user in ours),
+            takes_workload=any(getattr(user, "takes_workload", False) for user in ours),
             system=self._options.dkv_system,
             is_testbed=cluster.run_dir is not None,
             nodes=cluster.node_count,
@@ -78,7 +83,7 @@ class Observer:
 
     def count_users(self) -> int:
         """Note and return the number of Locust's users that run now."""
-        running = int(self._environment.runner.user_count)
+        running = int(runner_of(self._environment).user_count)
         self._stopped.note(CLOCK.now_s(), self._target_users, running)
         self._note(users=max(self._observed.users, running), stopped_users=self._stopped.count)
         if self._observed.fleets:
@@ -87,7 +92,7 @@ class Observer:
         return running
 
     def _running_instances(self) -> int:
-        runner = self._environment.runner
+        runner = runner_of(self._environment)
         counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
         return sum(counts.get(name, 0) for name in self._observed.fleets)
 
@@ -131,7 +136,7 @@ class Observer:
             return False
         if "--dkv-require" in self._asked.flags and not plan.events:
             return RAISED.noting(LISTENER, shape.tick)() is None
-        return getcurrent() is self._environment.runner.shape_greenlet
+        return getcurrent() is runner_of(self._environment).shape_greenlet
 
     def finished(self, ledger: Ledger, course: Course) -> LoadRecord:
         """Return the record of a test whose workers have all reported."""
@@ -150,7 +155,7 @@ class Observer:
         return self.record
 
 
-def asked_of(environment: Any, options: Any, plan: flags.Plan) -> Asked:
+def asked_of(environment: Environment, options: Namespace, plan: flags.Plan) -> Asked:
     """Return what a test asks for at its start."""
     shape = environment.shape_class
     shape_name = "" if shape is None else type(shape).__name__
@@ -172,7 +177,7 @@ def asked_of(environment: Any, options: Any, plan: flags.Plan) -> Asked:
     )
 
 
-def _ignored_by_shape(environment: Any, options: Any) -> Iterator[str]:
+def _ignored_by_shape(environment: Environment, options: Namespace) -> Iterator[str]:
     """Locust's default for ``-u`` is 1, and its page proposes a number, so neither shows that the user gave one."""
     shape = environment.shape_class
     has_users = environment.web_ui is None and (getattr(options, "num_users", None) or 0) > 1

@@ -11,7 +11,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from gevent import getcurrent
 
@@ -39,6 +39,9 @@ from dkv_harness.runtime.shared_clock import CLOCK, asleep_s
 from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
+
 
 class Run(ABC):
     """The state of the load test in this process, stored as ``environment.dkv``.
@@ -46,7 +49,7 @@ class Run(ABC):
     With Locust's web UI, one ``Run`` serves several tests in turn.
     """
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         if not CLOCK.is_pinned:  # A worker may have heard from its master already.
             CLOCK.pin()
         self.environment = environment

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import time
+from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from gevent import sleep
 
@@ -23,7 +23,7 @@ class RunTimer:
     its timer is delayed by that time.
     """
 
-    def __init__(self, options: Any) -> None:
+    def __init__(self, options: Namespace) -> None:
         self._options = options
         self.is_of_page = False
         self._has_limit = True

@@ -12,11 +12,12 @@ import uuid
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakValueDictionary
 
 from gevent import get_hub, getcurrent, kill, sleep, spawn, spawn_later
 from gevent.event import Event
+from locust.runners import WorkerRunner
 
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.pool import Pool
@@ -31,11 +32,15 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import LISTENER, RAISED
+from dkv_harness.load.patches.runners import runner_of
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.worker_clock import RoundTrips
 from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
+
+if TYPE_CHECKING:  # Importing Locust patches the standard library.
+    from locust.env import Environment
 
 ANSWERS_POLL_S = 0.01
 NOTICE_S = 1.0
@@ -148,7 +153,7 @@ class SendingRun(Run):
         """Note what the users wait for. Once Locust stops them, only their open requests can still change."""
         users = self.ledger.users.get(self._process, Users())
         if not self.ledger.is_stopping:
-            have_stopped = not self.pacer and not self.environment.runner.user_count
+            have_stopped = not self.pacer and not runner_of(self.environment).user_count
             users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
             users = users._replace(silent_classes=CALLS.silent_classes(), in_on_start=CALLS.count_long_starts())
         if self.pacer:
@@ -210,11 +215,11 @@ class SingleRun(SendingRun):
 class WorkerRun(SendingRun):
     """A worker: it takes the flags, the cluster and its rate from the master, and reports what it measures."""
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
         self._master = Master(environment.runner, self.send, self.offer)
         self._round_trips = RoundTrips(environment.runner)
-        environment.runner.register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
+        runner_of(environment).register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
             if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -231,7 +236,7 @@ class WorkerRun(SendingRun):
     def _quitting(self, **_: Any) -> None:
         """Keep the master waiting for the locustfile's listeners. Locust has ended its own heartbeat by now."""
         self._master.report_ending(is_over=False)
-        spawn(self.environment.runner.heartbeat)
+        spawn(cast(WorkerRunner, self.environment.runner).heartbeat)
 
     def _report_last(self, **_: Any) -> None:
         self._master.report_ending(is_over=True)
@@ -298,7 +303,7 @@ class WorkerRun(SendingRun):
     def _quit_with_parent(self, parent: int) -> None:
         while os.getppid() == parent:
             sleep(PARENT_S)
-        self.environment.runner.quit()
+        runner_of(self.environment).quit()
 
 
 def _interrupt_main_greenlet() -> None:

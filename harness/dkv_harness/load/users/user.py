@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from gevent import getcurrent, sleep
 from locust import FastHttpUser, tag
+from locust.env import Environment
 from locust.exception import CatchResponseError, StopUser
 
 from dkv.client.kernel.choice import HOPS_MAX
@@ -70,7 +71,7 @@ class KvUser(FastHttpUser):
         if packaged and cls.__module__.rpartition(".")[2] in _EXAMPLES and hasattr(packaged, cls.__name__):
             cls.__module__ = packaged.__name__
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         self.run_of = run = run_of(environment)
         self.network_timeout = self.connection_timeout = run.options.dkv_timeout
         worker = getattr(environment.runner, "worker_index", 0)

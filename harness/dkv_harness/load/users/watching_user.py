@@ -9,6 +9,7 @@ from typing import Any
 
 import gevent
 from locust import tag
+from locust.env import Environment
 
 from dkv.client import Client, DkvError
 from dkv.client.watches.watch_sync import Watch
@@ -26,7 +27,7 @@ class WatchingUser(KvUser):
     takes_workload = False
     needs_dkv = True
 
-    def __init__(self, environment: Any) -> None:
+    def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
         self._own_key = f"load-watch:{uuid.uuid4().hex}"
         self._numbers = count()
