@@ -15,9 +15,9 @@ import time
 from pathlib import Path
 from random import Random
 
-from dkv_harness.bench.changes import MATTERS
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.results import recording, wording
+from dkv_harness.results.changes import MATTERS
 from dkv_harness.results.statistics import ROUNDS_WANTED, figure_ratios, of_median
 from dkv_harness.results.wording import ETCD_GRPC, OURS
 

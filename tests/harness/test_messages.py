@@ -22,9 +22,11 @@ OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*')  # Not th
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
+    "compare": ("compare", "measure", "loadtests"),
     "results": ("bench", "compare"),
     "load": ("loadtests",),
-    "cli/bench.py": ("bench", "compare", "loadtests"),
+    "cli/bench.py": ("bench", "loadtests"),
+    "cli/compare.py": ("compare",),
     "cluster/processes/builds.py": ("bench",),
     "chaos": ("chaos",),
     "experiment": ("chaos", "sweep", "scenario"),

@@ -12,11 +12,9 @@ from dataclasses import dataclass
 
 from dkv.errors import BenchExit
 from dkv.notation import counted
-from dkv_harness.bench import changes
-from dkv_harness.bench.changes import MATTERS, Change
-from dkv_harness.bench.comparison import quantity_of, verdict_text
 from dkv_harness.bench.summary import figure_label
-from dkv_harness.results import statistics, wording
+from dkv_harness.results import changes, statistics, wording
+from dkv_harness.results.changes import MATTERS, Change, quantity_of, verdict_text
 from dkv_harness.results.measurements import Cell
 from dkv_harness.results.recording import Recording
 from dkv_harness.results.statistics import Interval, Pair, spread

@@ -1,4 +1,4 @@
-"""Implements ``dkv-harness bench`` and ``compare``, whose options are defined in ``cli/bench.py``.
+"""Implements ``dkv-harness bench``, whose options are defined in ``cli/bench.py``.
 
 ``bench`` turns the options into a ``Plan``. It measures the plan's cells (workload configurations), then its groups of
 figures (single numbers such as failover times), and writes the summary.
@@ -31,7 +31,6 @@ from dkv.notation import counted
 from dkv_harness.bench import (
     build_comparison,
     clients,
-    comparison,
     costs,
     failovers,
     machine,
@@ -43,7 +42,6 @@ from dkv_harness.bench import (
     slices,
     watches,
 )
-from dkv_harness.bench.changes import DEFAULTS, Thresholds
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.hosts import RELAY_COST, hosts_with
@@ -440,20 +438,3 @@ def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, An
         "interleaving": "each round every system in turn, the others stopped (SIGSTOP); warm-ups, longer for a JVM",
         **plan.manifest,
     }
-
-
-def compare(before: Path, after: Path, *, as_json: bool, thresholds: Thresholds = DEFAULTS) -> int:
-    """Print how run ``after`` differs from run ``before``, and return the exit code. Raises HarnessError."""
-    runs = recording.read(before), recording.read(after)
-    return show_comparison(comparison.compare(*runs, random.Random(runs[0].seed), thresholds), as_json=as_json)
-
-
-def show_comparison(found: comparison.Comparison, *, as_json: bool) -> int:
-    """Print a comparison, and return its exit code."""
-    if as_json:
-        print(
-            msgspec.json.encode({"rows": found.rows, "warnings": found.warnings, "undecided": found.undecided}).decode()
-        )
-    else:
-        print(comparison.text(found))
-    return found.exit_code

@@ -18,7 +18,6 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 from dkv_harness.bench import build_comparison, closed_loop, fairness, machine, matrix, run, traffic
-from dkv_harness.bench.changes import Change
 from dkv_harness.bench.contenders import Leader
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import HttpContender
@@ -26,6 +25,7 @@ from dkv_harness.bench.run import BlockResult, Taken, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.results import recording, statistics
+from dkv_harness.results.changes import Change
 from dkv_harness.results.measurements import Cell
 from dkv_harness.results.wording import OURS
 

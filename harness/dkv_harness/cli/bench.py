@@ -1,11 +1,10 @@
-"""The subcommands ``bench``, which measures dkv and other stores, ``compare``, for two such runs, and ``loadtests``."""
+"""The subcommands ``bench``, which measures dkv and other stores, and ``loadtests``."""
 
 from __future__ import annotations
 
 import json
 from importlib.util import find_spec
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import click
@@ -182,46 +181,6 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
             )
         given = [name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT]
         return commands.bench(given, as_json=as_json, **options)
-
-    ended(work, wants_json(context, output))
-
-
-@click.command("compare", epilog=exit_codes("dkv-harness compare"))
-@click.argument("before", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="A")
-@click.argument("after", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="B")
-@click.option(
-    "--tolerance",
-    type=Tolerance(),
-    help="How much worse throughput and latency may become, such as 10%. [default: 5%, but 50% for a load test's "
-    "latency]",
-)
-@output_option
-@click.pass_context
-def compare(context: click.Context, /, before: Path, after: Path, tolerance: float | None, output: str | None) -> None:
-    """Compare two runs of `bench`, Locust or `measure`. Tell what became faster or slower from A to B.
-
-    Intervals are bootstrapped from the rounds. A machine's speed varies over time, so if both runs have a peer,
-    the ratios to it are compared. A load test is judged by its throughput, failures, latency and limit, and also by
-    each request name. Two curves are compared value by value.
-
-    The exit code is 2 if the settings differ, if nothing could be judged, or if an event or a limit that both runs
-    have could not be. It is also 2 if a result of all requests is worse by a fifth, or by --tolerance, but
-    too noisy to be sure.
-
-    \b
-    Examples:
-      dkv-harness compare results/before results/after
-      dkv-harness compare --tolerance 10% runs/before runs/after
-    """
-    from dkv_harness.bench import commands
-    from dkv_harness.bench.changes import Thresholds
-    from dkv_harness.measure import comparing
-
-    def work(as_json: bool) -> int:
-        thresholds = Thresholds(tolerance)
-        if comparing.is_curve(before) or comparing.is_curve(after):
-            return commands.show_comparison(comparing.compare(before, after, Random(0), thresholds), as_json=as_json)
-        return commands.compare(before, after, as_json=as_json, thresholds=thresholds)
 
     ended(work, wants_json(context, output))
 

@@ -16,9 +16,10 @@ import dkv
 from dkv.errors import VerbExit, exit_codes
 from dkv.runtime.command_line import HELP_OPTIONS, CommandsByTask, output_option
 from dkv_harness.cli import lifecycle, operating, viewing
-from dkv_harness.cli.bench import bench, compare, loadtests
+from dkv_harness.cli.bench import bench, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
+from dkv_harness.cli.compare import compare
 from dkv_harness.cli.measure import measure
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario

@@ -5,10 +5,10 @@ from random import Random
 import msgspec
 import pytest
 from dkv_harness.bench import build_comparison, slices
-from dkv_harness.bench.changes import Change
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.run import Unreliable
 from dkv_harness.results import recording, statistics
+from dkv_harness.results.changes import Change
 from dkv_harness.results.measurements import Figure
 from dkv_harness.results.recording import Recording
 

@@ -13,10 +13,11 @@ from random import Random
 
 import pytest
 import pytest_asyncio
-from dkv_harness.bench import comparison, summary
+from dkv_harness.bench import summary
 from dkv_harness.bench.events import policy, rounds, steady_load, tables
 from dkv_harness.bench.events.policy import CommonPolicy
 from dkv_harness.cluster.floods.flood import Tally
+from dkv_harness.compare import comparison
 from dkv_harness.interfaces import NotApplied, Unknown, Version
 from dkv_harness.results import recording
 from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows

@@ -5,13 +5,13 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from dkv_harness.bench import comparison
+from dkv_harness.compare import comparison, curves
 from dkv_harness.errors import Refused
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.measure import comparing, tables
+from dkv_harness.measure import tables
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.results import plots, recording, statistics, wording
@@ -157,25 +157,25 @@ def kept_curve(path, slowdowns):
 def test_two_curves_are_compared_value_by_value(tmp_path):
     before = kept_curve(tmp_path / "a", {"nodes-3": 1, "nodes-5": 1})
     after = kept_curve(tmp_path / "b", {"nodes-3": 1, "nodes-5": 3, "nodes-7": 9})
-    found = comparing.compare(before, after, Random(0))
+    found = curves.compare(before, after, Random(0))
     assert {row.what.partition(":")[0] for row in found.rows if row.is_regression} == {"nodes-5"}
     assert "Only B has: nodes-7." in found.warnings
     with pytest.raises(Refused, match="only with another such output"):
-        comparing.compare(before, after / "nodes-3/round-1", Random(0))
+        curves.compare(before, after / "nodes-3/round-1", Random(0))
 
 
 def test_curve_with_a_lost_run_does_not_pass(tmp_path):
     whole, broken = (kept_curve(tmp_path / name, {"nodes-3": 1}) for name in "ab")
-    assert comparing.compare(whole, broken, Random(0)).exit_code == 0
+    assert curves.compare(whole, broken, Random(0)).exit_code == 0
     (broken / "nodes-3/round-3").mkdir()
-    assert comparing.compare(whole, broken, Random(0)).exit_code == 2
-    assert comparing.compare(broken, whole, Random(0)).exit_code == 2
+    assert curves.compare(whole, broken, Random(0)).exit_code == 2
+    assert curves.compare(broken, whole, Random(0)).exit_code == 2
 
 
 def test_curve_that_never_reached_a_value_does_not_pass(tmp_path):
     curve = kept_curve(tmp_path, {"nodes-3": 1})
     (curve / "curve.csv").write_text("nodes\n3\n5\n")
-    assert comparing.compare(curve, curve, Random(0)).exit_code == 2
+    assert curves.compare(curve, curve, Random(0)).exit_code == 2
 
 
 def test_name_that_is_not_unicode_is_kept(tmp_path):

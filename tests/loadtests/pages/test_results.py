@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from dkv_harness.bench import comparison
+from dkv_harness.compare import comparison
 from dkv_harness.errors import Refused
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import results

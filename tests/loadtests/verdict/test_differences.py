@@ -6,7 +6,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from dkv_harness.bench import comparison
+from dkv_harness.compare import comparison
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import page, results

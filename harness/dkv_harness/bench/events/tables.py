@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Any
 
-from dkv_harness.bench.whole_runs import Failures
 from dkv_harness.results import wording
 from dkv_harness.results.event_costs import SLOW_S
 from dkv_harness.results.measurements import EventList, EventRow
 from dkv_harness.results.plots import Dots
+from dkv_harness.results.whole_runs import Failures
 
 KINDS = ("writes", "reads")
 FIGURES = {

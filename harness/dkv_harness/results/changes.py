@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from dkv_harness.bench.whole_runs import LATENCY_FACTOR, PERCENTILES
-from dkv_harness.results.measurements import LIMIT_GAP
+from dkv_harness.results import statistics
+from dkv_harness.results.measurements import LIMIT_GAP, Cell, Loop
 from dkv_harness.results.statistics import Interval
+from dkv_harness.results.whole_runs import LATENCY_FACTOR, PERCENTILES
 
 MATTERS = 0.05
 """The smallest relative difference that is a change, however certain: two runs of one program differ by this much."""
@@ -96,3 +97,16 @@ def loss(ratio: float, more_is_better: bool) -> float:
 def slight(ratio: float, more_is_better: bool) -> Change:
     """Return the verdict on a clear difference that is below the threshold."""
     return Change.SLIGHTLY_SLOWER if loss(ratio, more_is_better) > 0 else Change.SLIGHTLY_FASTER
+
+
+def quantity_of(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
+    """Return what a cell is judged by, its unit, and whether more is better."""
+    if cell.loop is Loop.OPEN:
+        return statistics.p99, "ms p99", False
+    return statistics.rate, "/s", True
+
+
+def verdict_text(verdict: Change, unit: str) -> str:
+    """Word a verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
+    is_time = unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
+    return verdict if is_time else verdict.replace("faster", "better").replace("slower", "worse")

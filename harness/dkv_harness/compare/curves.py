@@ -10,12 +10,12 @@ from random import Random
 
 import msgspec
 
-from dkv_harness.bench import comparison
-from dkv_harness.bench.changes import DEFAULTS, Thresholds
-from dkv_harness.bench.comparison import ComparedRow, Comparison
+from dkv_harness.compare import comparison
+from dkv_harness.compare.comparison import ComparedRow, Comparison
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
 from dkv_harness.results import recording
+from dkv_harness.results.changes import DEFAULTS, Thresholds
 from dkv_harness.results.recording import MANIFEST, Recording
 
 SAME_RATE = "the rounds had different rates: give both curves the same -- --dkv-rate"

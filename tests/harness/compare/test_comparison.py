@@ -9,9 +9,10 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import comparison, machine
-from dkv_harness.bench.changes import Thresholds
-from dkv_harness.bench.comparison import Change, Comparison, compare, text
+from dkv_harness.bench import machine
+from dkv_harness.compare import comparison
+from dkv_harness.compare.comparison import Change, Comparison, compare, text
+from dkv_harness.results.changes import Thresholds
 from dkv_harness.results.measurements import Figure, Loop, Sample
 from dkv_harness.results.record import Affects, Caveat, EventResult, Requests, Result
 from dkv_harness.results.recording import Recording

@@ -9,10 +9,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from dkv_harness.bench import whole_runs
-from dkv_harness.bench.changes import Thresholds
-from dkv_harness.bench.comparison import compare, text
-from dkv_harness.results import statistics
+from dkv_harness.compare.comparison import compare, text
+from dkv_harness.results import statistics, whole_runs
+from dkv_harness.results.changes import Thresholds
 from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
 from dkv_harness.results.measurements import HIGHEST_RATE, EventList, Figure, Loop, Sample
 from dkv_harness.results.recording import Recording

@@ -23,12 +23,11 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.bench import changes, machine, whole_runs
-from dkv_harness.bench.changes import DEFAULTS, MATTERS, TOO_NOISY, Change, Thresholds
+from dkv_harness.bench import machine
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
-from dkv_harness.bench.whole_runs import Failures, Measure, Side
-from dkv_harness.results import causes, record, stalls_by_name, statistics, wording
+from dkv_harness.results import causes, changes, record, stalls_by_name, statistics, whole_runs, wording
+from dkv_harness.results.changes import DEFAULTS, MATTERS, TOO_NOISY, Change, Thresholds, quantity_of, verdict_text
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -39,12 +38,12 @@ from dkv_harness.results.measurements import (
     LIMITED_BY,
     Cell,
     Figure,
-    Loop,
     Sample,
 )
 from dkv_harness.results.record import Affects
 from dkv_harness.results.recording import Recording
 from dkv_harness.results.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
+from dkv_harness.results.whole_runs import Failures, Measure, Side
 from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import clean, table
 
@@ -491,13 +490,6 @@ def _have_close_recovery_definitions(a: Recording, b: Recording) -> bool:
 Systems = Mapping[str, Sequence[Sample]]
 
 
-def quantity_of(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
-    """Return what a cell is judged by, its unit, and whether more is better."""
-    if cell.loop is Loop.OPEN:
-        return statistics.p99, "ms p99", False
-    return statistics.rate, "/s", True
-
-
 def _paired_cell(
     cell: Cell, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random, thresholds: Thresholds
 ) -> ComparedRow | None:
@@ -734,12 +726,6 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
         beside,
         verdict_text(row.verdict, row.unit),
     )
-
-
-def verdict_text(verdict: Change, unit: str) -> str:
-    """Word a verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
-    is_time = unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
-    return verdict if is_time else verdict.replace("faster", "better").replace("slower", "worse")
 
 
 def text(comparison: Comparison) -> str:
