@@ -460,7 +460,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         **plain({name: getattr(row, name) for name in names}),
         "stalled": row.stalled,
         "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
-        DEFINITIONS: {"recovery_ms": 4, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
+        DEFINITIONS: {"recovery_ms": 4, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1, "to_s": 2},
         "delayed_by_generator": row.held,
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),

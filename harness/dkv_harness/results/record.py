@@ -62,6 +62,8 @@ class Caveat(msgspec.Struct, frozen=True):
 
     text: str
     affects: tuple[Affects, ...] = ()
+    is_generator_delay: bool = False
+    """Whether it says that the load generator, and not the cluster, made the results worse."""
 
 
 class FailureMessage(msgspec.Struct, frozen=True):
@@ -162,6 +164,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     terms: dict[str, bool] = {}
     """Whether each term of the requirement held."""
     failure_messages: tuple[FailureMessage, ...] = ()
+    broken_guarantees: tuple[str, ...] = ()
+    """The reasons in ``missed`` that are a broken guarantee, or a history that is not linearizable."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return all requests of the last step at this rate, or of the whole test if it was no search."""

@@ -176,13 +176,14 @@ class Window:
         if self.generator_share > GENERATOR_SHARE_MAX:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users"
             text = f"the load generator was too busy: its queueing inflates the latencies. Use {less} or --processes."
-            yield Caveat(text, latency if self.late_micros else both)
+            yield Caveat(text, latency if self.late_micros else both, is_generator_delay=True)
         elif self.was_late:
             text = "Locust fell behind schedule, which inflates the whole test's latencies. Give it its own CPU core."
-            yield Caveat(text, latency)
+            yield Caveat(text, latency, is_generator_delay=True)
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
             text = f"no more users could be added: {queued:,} requests waited for one, which inflates their latencies."
             yield Caveat(f"{text} {unsent:,} were never sent.", both) if unsent else Caveat(text, latency)
         elif unsent > self.latencies.successes() / 100:
-            yield Caveat(f"the load generator was behind: {unsent:,} requests were never sent.", both)
+            text = f"the load generator was behind: {unsent:,} requests were never sent."
+            yield Caveat(text, both, is_generator_delay=True)

@@ -173,9 +173,10 @@ def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
 
 def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
     yield from verdict.shown.generator_warnings()
-    yield from _about(event_costs.generator_warnings(verdict.costs), Affects.EVENTS)
+    for text in event_costs.generator_warnings(verdict.costs):
+        yield Caveat(text, (Affects.EVENTS,), is_generator_delay=True)
     if verdict.lost_users_s and not verdict.plan.rate_per_s:
-        yield Caveat(LOST_USERS.format(verdict.lost_users_s), (Affects.THROUGHPUT,))
+        yield Caveat(LOST_USERS.format(verdict.lost_users_s), (Affects.THROUGHPUT,), is_generator_delay=True)
 
 
 def _of_sleep(slept_s: float) -> Iterator[str]:

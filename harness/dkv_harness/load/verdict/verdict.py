@@ -160,7 +160,15 @@ class Verdict:
             undisturbed=windows[0] if windows else None,
             terms={finding.term.text: finding.held for finding in self.findings},
             failure_messages=tuple(FailureMessage(*key, text) for key, text in self.shown.messages.items()),
+            broken_guarantees=self._broken_guarantees,
         )
+
+    @property
+    def _broken_guarantees(self) -> tuple[str, ...]:
+        causes = {Cause.GUARANTEE}
+        if self.history and self.history.validity is Validity.INVALID:
+            causes.add(Cause.HISTORY)
+        return tuple(str(reason) for reason in self.reasons if reason.cause in causes)
 
     @property
     def causes(self) -> set[Cause]:
