@@ -13,8 +13,15 @@ from dkv_harness.exits import ended, wants_json
 
 
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))
-@click.argument("before", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="A")
-@click.argument("after", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="B")
+@click.argument(
+    "runs", nargs=-1, required=True, type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="RUN..."
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Judge the runs as a history, however few they are, and write a page with their trend: to this file if its "
+    "name ends with .html, and else to report.html in this directory.",
+)
 @click.option(
     "--tolerance",
     type=Tolerance(),
@@ -23,26 +30,38 @@ from dkv_harness.exits import ended, wants_json
 )
 @output_option
 @click.pass_context
-def compare(context: click.Context, /, before: Path, after: Path, tolerance: float | None, output: str | None) -> None:
-    """Compare two runs of `bench`, Locust or `measure`. Tell what became faster or slower from A to B.
+def compare(
+    context: click.Context, /, runs: tuple[Path, ...], out: Path | None, tolerance: float | None, output: str | None
+) -> None:
+    """Tell what became faster or slower between two runs, or in the last of a series of load tests.
 
-    Intervals are bootstrapped from the rounds. A machine's speed varies over time, so if both runs have a peer,
-    the ratios to it are compared. A load test is judged by its throughput, failures, latency and limit, and also by
-    each request name. Two curves are compared value by value.
+    Two runs, A and B, may be of `bench`, Locust or `measure`. Intervals are bootstrapped from the rounds. A machine's
+    speed varies over time, so if both runs have a peer, the ratios to it are compared. A load test is judged by its
+    throughput, failures, latency and limit, and also by each request name. Two curves are compared value by value.
+
+    Three or more load tests, oldest first, are a history. The last is judged against the median of the earlier ones
+    with the same settings, and must also be worse than each of them. Tests that failed, were disturbed or were
+    regressions do not count. To accept a new level, create an empty file named "accepted" in that test's directory.
 
     The exit code is 2 if the settings differ, if nothing could be judged, or if an event or a limit that both runs
     have could not be. It is also 2 if a result of all requests is worse by a fifth, or by --tolerance, but
-    too noisy to be sure.
+    too noisy to be sure, and if other programs or the load generator disturbed the slower run.
 
     \b
     Examples:
       dkv-harness compare results/before results/after
       dkv-harness compare --tolerance 10% runs/before runs/after
+      dkv-harness compare runs/nightly/* --out trend.html
     """
+    if len(runs) == 1 and out is None:
+        raise click.UsageError("`compare` needs two or more runs, or --out to begin a history with one.")
     from dkv_harness.compare import commands  # Imported late, so that the other subcommands start quickly.
     from dkv_harness.results.changes import Thresholds
 
     def work(as_json: bool) -> int:
-        return commands.compare(before, after, as_json=as_json, thresholds=Thresholds(tolerance))
+        thresholds = Thresholds(tolerance)
+        if len(runs) == 2 and out is None:
+            return commands.compare(runs[0], runs[1], as_json=as_json, thresholds=thresholds)
+        return commands.compare_history(runs, out=out, as_json=as_json, thresholds=thresholds)
 
     ended(work, wants_json(context, output))

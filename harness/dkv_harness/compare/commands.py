@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import msgspec
 
-from dkv_harness.compare import comparison, curves
+from dkv_harness.compare import comparison, curves, history, trend
+from dkv_harness.compare.comparison import Comparison
+from dkv_harness.compare.history import History, Kept
+from dkv_harness.errors import Refused, UsageError, how_to_install
+from dkv_harness.exits import Results
 from dkv_harness.results import recording
 from dkv_harness.results.changes import DEFAULTS, Thresholds
+
+PAGE = "report.html"
 
 
 def compare(before: Path, after: Path, *, as_json: bool, thresholds: Thresholds = DEFAULTS) -> int:
@@ -19,9 +29,68 @@ def compare(before: Path, after: Path, *, as_json: bool, thresholds: Thresholds 
     else:
         runs = recording.read(before), recording.read(after)
         found = comparison.compare(*runs, Random(runs[0].seed), thresholds)
+    print(msgspec.json.encode(_document(found, found.undecided)).decode() if as_json else comparison.text(found))
+    return found.exit_code
+
+
+def compare_history(paths: Sequence[Path], *, out: Path | None, as_json: bool, thresholds: Thresholds) -> int:
+    """Judge the last load test against the earlier ones, and return the exit code. Raises HarnessError."""
+    page_path = _page_path(out) if out else None
+    # The same command must work again if a pattern such as runs/* matches the directory of the page.
+    own = {page_path.resolve().parent} if page_path else set()
+    paths = [path for path in paths if path.resolve() not in own or (path / recording.MANIFEST).exists()]
+    if not paths:
+        raise UsageError(f"{out} is the directory of the page: name the directories of the load tests too")
+    tests = [_read(path, is_last=place == len(paths)) for place, path in enumerate(paths, 1)]
+    found = history.judge(tests, thresholds)
     if as_json:
-        document = {"rows": found.rows, "warnings": found.warnings, "undecided": found.undecided}
+        document = _document(found.last.comparison, found.undecided) | {"runs": list(trend.records(found))}
         print(msgspec.json.encode(document).decode())
     else:
-        print(comparison.text(found))
-    return found.exit_code
+        print(trend.text(found))
+    results = Results()
+    if page_path:
+        with results.writing("the page"):
+            _write_page(page_path, found)
+    return results.code(found.exit_code)
+
+
+def _document(found: Comparison | None, undecided: str) -> dict[str, Any]:
+    return {"rows": found.rows if found else (), "warnings": found.warnings if found else (), "undecided": undecided}
+
+
+def _read(path: Path, *, is_last: bool) -> Kept:
+    """Read one load test. An earlier one that has left no result must not fail all the comparisons after it."""
+    name = path.resolve().name
+    only_tests = "only kept load tests (--dkv-out) have a history. Compare two such runs at a time, without --out"
+    if curves.is_curve(path):
+        raise Refused(f"{path} is the output of `measure`, and {only_tests}")
+    try:
+        run = recording.read(path)
+    except Refused:
+        if is_last:
+            raise
+        return Kept(name, None)
+    if run.manifest.get("kind") != "locust" and not run.results:
+        raise Refused(f"{path} is a run of `bench`, and {only_tests}")
+    if is_last and not run.results:
+        raise Refused(f"{path} has no {recording.RESULT}, so it cannot be judged against a history: repeat that test")
+    return Kept(name, run if run.results else None, is_accepted=(path / trend.ACCEPTED).exists())
+
+
+def _page_path(out: Path) -> Path:
+    """Return the file for ``--out``, which names either that file or its directory. Raises HarnessError."""
+    if missing := [package for package in ("gevent", "matplotlib") if find_spec(package) is None]:
+        raise Refused(f"the page cannot be drawn without {' and '.join(missing)}: {how_to_install('load')}")
+    path = out if out.suffix == ".html" else out / PAGE
+    if path.name == PAGE and ((path.parent / recording.MANIFEST).exists() or curves.is_curve(path.parent)):
+        raise UsageError(f"{path.parent} holds a run, whose report would be replaced: choose another --out")
+    return path
+
+
+def _write_page(path: Path, found: History) -> None:
+    from dkv_harness.compare import page  # Imported late, because it needs the extra `load`.
+
+    path.parent.mkdir(parents=True, exist_ok=True)
+    recording.write_atomically(path, page.render(found).encode(errors="backslashreplace"))
+    print(f"trend: {path}", file=sys.stderr)

@@ -9,6 +9,9 @@ Runs whose rounds were taken in turn need no peer. They are judged by their rati
 Closed loops are judged by their rate, open loops by their p99, and figures (single measurements) by their values.
 Failures and Locust load tests are judged over their whole time; see ``whole_runs``. Each request name of a load test
 is judged too, by a stricter rule, since ten names are ten more chances of a false alarm.
+
+If other programs or the load generator disturbed the slower of two load tests, their times prove nothing: a difference
+is then no regression, and leaves the comparison undecided. Failures and broken guarantees are judged all the same.
 """
 
 from __future__ import annotations
@@ -26,8 +29,21 @@ from dkv.notation import counted
 from dkv_harness.bench import machine
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
-from dkv_harness.results import causes, changes, record, stalls_by_name, statistics, whole_runs, wording
-from dkv_harness.results.changes import DEFAULTS, MATTERS, TOO_NOISY, Change, Thresholds, quantity_of, verdict_text
+from dkv_harness.results import causes, changes, disturbances, record, stalls_by_name, statistics, whole_runs, wording
+from dkv_harness.results.changes import (
+    DEFAULTS,
+    EVENT_FACTOR,
+    FAILED_UNIT,
+    MATTERS,
+    RATE_UNIT,
+    STALL_MARGIN_MS,
+    TOO_NOISY,
+    Change,
+    Thresholds,
+    quantity_of,
+    verdict_text,
+)
+from dkv_harness.results.event_costs import REST
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -42,7 +58,7 @@ from dkv_harness.results.measurements import (
 )
 from dkv_harness.results.record import Affects
 from dkv_harness.results.recording import Recording
-from dkv_harness.results.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
+from dkv_harness.results.statistics import NO_INTERVAL, ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.results.whole_runs import Failures, Measure, Side
 from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import clean, table
@@ -51,20 +67,19 @@ MEASURE = "`dkv-harness measure --vary` shows what a setting costs"
 FAILOVER = "failover"
 EVENT = "event "
 """FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
-EVENT_FACTOR = 2.0
+GUARANTEES = "broken guarantees"
 RECOVERY = "recovery_ms"
 RECOVERY_UNIT = "ms to recover"
 EVENT_FIGURES = {
-    "stall_ms": ("ms stall", 250.0),
+    "stall_ms": ("ms stall", STALL_MARGIN_MS),
     "slow_per_cent": ("% slow", 10.0),
     RECOVERY: (RECOVERY_UNIT, 2_000.0),
 }
 """Maps each compared result of an event, such as ``kill leader``, to its unit and its margin.
 
 An event happens once per round, so there is no confidence interval. Two values differ if one is more than EVENT_FACTOR
-times the other and also exceeds it by the margin. The factor is 2 because election timeouts are drawn from T to 2T. The
-margins allow for a busy machine, which adds 0.1 s to a stall and makes a few per cent of the requests slow. One such
-pause postpones a recovery by up to two seconds, which is that margin.
+times the other and also exceeds it by the margin. The margins allow for a busy machine, whose pauses make a few per
+cent of the requests slow. One such pause postpones a recovery by up to two seconds, which is that margin.
 """
 CLOSE_RECOVERY_DEFINITIONS = {3, 4}
 """Those of 0.15 and 0.16. Their recoveries cannot be judged, but a baseline of 0.15 stays valid for all else."""
@@ -73,7 +88,10 @@ QUIET_MARGIN_MS = 10.0
 USAGE = {"cpu": ("% CPU", 100), "memory_bytes": ("MiB", 2**-20)}
 """What a load test's busiest node used: the field of its profile, the unit, and the factor to that unit."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
-NO_INTERVAL = Interval(0.0, 0.0, 0.0)
+ROW_END = "to_s"
+"""The field of an event's row that has its end. Since 0.17 (definition 2), a row lasts while its disturbance does."""
+LENGTHENED_S_MIN = 1.0
+"""Rows of one event differ in length by less than this, because its command does not always take the same time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +122,14 @@ class ComparedRow:
     @property
     def is_regression(self) -> bool:
         return self.system in OUR_SYSTEMS and self.verdict is Change.SLOWER
+
+    @property
+    def time_loss(self) -> float:
+        """The share by which a load test's B is slower than A, or below 0 if it is faster; 0 if no time is judged."""
+        unjudged = (Change.SHOWN, Change.REDEFINED, Change.LENGTHENED, Change.FEW, Change.RARE)
+        if self.unit == FAILED_UNIT or self.what == GUARANTEES or self.verdict in unjudged or self.a == self.b:
+            return 0
+        return changes.loss(statistics.ratio(self.b, self.a), more_is_better=self.unit == RATE_UNIT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +166,7 @@ def compare(a: Recording, b: Recording, rng: Random, thresholds: Thresholds = DE
         *events,
     ]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
-    found = _concluded(a, b, rows, mismatch)
+    found = _concluded(a, b, rows, mismatch, thresholds)
     found = replace(found, rows=(*found.rows, *_usage(a, b)))
     return replace(found, warnings=(*found.warnings, *_unmatched(a, b))) if not mismatch else found
 
@@ -204,14 +230,35 @@ def _usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:
 
 def of_limits(a: Recording, b: Recording, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare only the limits that two searches have found, and not their steps."""
-    return _concluded(a, b, [*_limits(a, b, thresholds)], _mismatch(a, b))
+    return _concluded(a, b, [*_limits(a, b, thresholds)], _mismatch(a, b), thresholds)
 
 
-def _concluded(a: Recording, b: Recording, rows: Sequence[ComparedRow], mismatch: str) -> Comparison:
+def _concluded(
+    a: Recording, b: Recording, rows: Sequence[ComparedRow], mismatch: str, thresholds: Thresholds
+) -> Comparison:
     if mismatch:
         rows = [replace(row, verdict=Change.REDEFINED) for row in rows]
-    undecided = mismatch or _undecided(a, b, [row for row in rows if not row.name])
-    return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), undecided)
+    elif disturbances.of_rounds(b.results):
+        rows = [_as_disturbed(row) for row in rows]
+    undecided = mismatch or _undecided(a, b, rows, thresholds)
+    return Comparison(a, b, (*rows, *_guarantees(a, b)), tuple(_warnings(a, b, rows)), undecided)
+
+
+def with_rows(found: Comparison, rows: Sequence[ComparedRow], thresholds: Thresholds) -> Comparison:
+    """Return a comparison of runs with the same settings, after the verdicts of some rows have been replaced."""
+    return replace(found, rows=tuple(rows), undecided=_undecided(found.a, found.b, rows, thresholds))
+
+
+def _as_disturbed(row: ComparedRow) -> ComparedRow:
+    return replace(row, verdict=Change.DISTURBED) if row.verdict is Change.SLOWER and row.time_loss else row
+
+
+def _guarantees(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+    """Yield a regression if B broke a guarantee. No baseline and no disturbance excuses that."""
+    before, after = (sum(len(result.broken_guarantees) for result in run.results) for run in (a, b))
+    if after:
+        system = min(_systems(b), default=OURS)
+        yield ComparedRow(GUARANTEES, system, "", before, after, NO_INTERVAL, "", None, None, Change.SLOWER)
 
 
 def _mismatch(a: Recording, b: Recording) -> str:
@@ -221,6 +268,38 @@ def _mismatch(a: Recording, b: Recording) -> str:
     if differ := _other_settings(a, b):
         return f"the runs have different settings ({differ}); {MEASURE}"
     return ""
+
+
+def different_settings(a: Recording, b: Recording) -> str:
+    """Name the settings in which two load tests differ, or return "".
+
+    Unlike two runs that a user has paired, a history must find the tests that belong together. So every flag that
+    shapes the load counts here, unless one of the versions did not record it.
+    """
+    settings = []
+    for run in (a, b):
+        lists = {row.events for row in run.events}
+        own: dict[str, object] = {
+            "system": "/".join(sorted(_systems(run))),
+            "events": "; ".join(command for listed in lists for command in listed.commands) or "none",
+            "definition": "; ".join(run.manifest.get("definition", {}).values()) or "none",
+        }
+        if run.samples:  # A test that failed at once has none.
+            own |= _settings(run)
+        if lists:
+            own["conditions of the events"] = sorted(listed.conditions for listed in lists)
+        settings.append(run.manifest.get("load", {}) | _cluster_settings(run) | own)
+    common = [name for name in settings[0] if name in settings[1]]
+    return _differences(*({name: known[name] for name in common} for known in settings))
+
+
+def own_rows(run: Recording) -> Iterator[ComparedRow]:
+    """Yield the rows of a load test beside itself, which have its values. A value of 0 may have no row."""
+    yield from _limits(run, run, DEFAULTS)
+    yield from _events(run, run)
+    if not _limit(run):
+        for sample in run.samples[:1]:
+            yield from _load_test(wording.place(sample.cell), sample.system, run, run, None, DEFAULTS)
 
 
 def _with_warnings(row: ComparedRow, kind: Affects, a: Recording, b: Recording) -> ComparedRow:
@@ -278,10 +357,25 @@ def _ran_in_turn(a: Recording, b: Recording) -> bool:
     return bool(common) and all(starts_a[place] != starts_b[place] for place in common)
 
 
-def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
+def _disturbance(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresholds: Thresholds) -> str:
+    """Name the disturbance of a run that is the slower one in some time; "" if there is none.
+
+    A difference counts even below its own threshold, because a disturbance can hide a regression as well as feign one.
+    """
+    for name, run, sign in (("B", b, 1), ("A", a, -1)):
+        sentence = disturbances.of_rounds(run.results)
+        if sentence and any(sign * row.time_loss > thresholds.share or row.verdict is Change.DISTURBED for row in rows):
+            return f"the times differ, but the slower run {name} was disturbed: {sentence}"
+    return ""
+
+
+def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresholds: Thresholds) -> str:
     """Return why no verdict is possible, or "". The peers' rows count only if neither run has dkv."""
     if b.manifest.get("held") is False:
         return "B is a load test that failed"
+    if disturbance := _disturbance(a, b, rows, thresholds):
+        return disturbance
+    rows = [row for row in rows if not row.name and row.verdict is not Change.SHOWN]
     systems = {sample.system for sample in a.samples + b.samples} | {figure.system for figure in a.figures + b.figures}
     systems |= {row.system for row in a.events + b.events}
     if systems.intersection(OUR_SYSTEMS):
@@ -344,15 +438,20 @@ def _place(a: Cell, b: Cell) -> str:
 
 
 def _load_test(
-    what: str, system: str, a: Recording, b: Recording, rng: Random, thresholds: Thresholds
+    what: str, system: str, a: Recording, b: Recording, rng: Random | None, thresholds: Thresholds
 ) -> Iterator[ComparedRow]:
-    """Yield the rows of all requests, and of each name. ``a`` and ``b`` have only the samples of one cell."""
+    """Yield the rows of all requests, and of each name. ``a`` and ``b`` have only the samples of one cell.
+
+    Without ``rng`` the rows get no intervals, which take most of the time.
+    """
     have_records = bool(a.results and b.results)
     before, after = (whole_runs.of_all(run.samples, run.results if have_records else ()) for run in (a, b))
     are_few = min(len(a.samples), len(b.samples)) < ROUNDS_MIN
     for measure in (Measure(thresholds.throughput_factor), *whole_runs.latency_measures(before, after)):
-        interval = statistics.of_ratio_of_wholes(after.stretches, before.stretches, measure.of, rng)
+        interval = _interval(measure, before, after, rng)
         verdict = Change.FEW if are_few else _verdict_on_all(measure, before, after, interval, thresholds)
+        if verdict is Change.MAYBE_WORSE and _is_start_of_fleet(measure, b):
+            verdict = Change.NOISY
         values = measure.value(before), measure.value(after)
         row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
         yield _with_warnings(row, measure.kind, a, b)
@@ -360,6 +459,24 @@ def _load_test(
     if len(_names(a) | _names(b)) > 1:
         for name in sorted(_names(a) & _names(b)):
             yield from (replace(row, name=name) for row in _of_name(name, system, a, b, rng, thresholds))
+
+
+def _is_start_of_fleet(measure: Measure, run: Recording) -> bool:
+    """Whether a fleet's registrations are enough to fill the tail of all requests above this percentile.
+
+    The instances register at once when they start. That percentile then measures a single moment, and differs by half
+    between equal tests.
+    """
+    if measure.per_cent is None:
+        return False
+    tail_share = 1 - measure.per_cent / 100
+    return any(
+        result.load.observed.instances >= tail_share * result.all.succeeded > 0 for result in run.results if result.load
+    )
+
+
+def _interval(measure: Measure, a: Side, b: Side, rng: Random | None) -> Interval:
+    return statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng) if rng else NO_INTERVAL
 
 
 def _verdict_on_all(measure: Measure, a: Side, b: Side, interval: Interval, thresholds: Thresholds) -> Change:
@@ -395,13 +512,14 @@ def _names(run: Recording) -> set[str]:
 
 
 def _of_name(
-    name: str, system: str, a: Recording, b: Recording, rng: Random, thresholds: Thresholds
+    name: str, system: str, a: Recording, b: Recording, rng: Random | None, thresholds: Thresholds
 ) -> Iterator[ComparedRow]:
     what = f"request {name}"
     before = whole_runs.of_name(name, a.results)
     after = whole_runs.of_name(name, b.results)
+    stretches_min = max(ROUNDS_MIN, min(whole_runs.NAME_STRETCHES_MIN, len(a.samples), len(b.samples)))
     for measure in [*whole_runs.latency_measures(before, after)] or [Measure(whole_runs.TAIL_FACTOR, 50)]:
-        interval, verdict = _verdict_on_name(measure, before, after, rng, thresholds)
+        interval, verdict = _verdict_on_name(measure, before, after, stretches_min, rng, thresholds)
         values = measure.value(before), measure.value(after)
         row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
         yield _with_warnings(row, measure.kind, a, b)
@@ -409,19 +527,19 @@ def _of_name(
 
 
 def _verdict_on_name(
-    measure: Measure, a: Side, b: Side, rng: Random, thresholds: Thresholds
+    measure: Measure, a: Side, b: Side, stretches_min: int, rng: Random | None, thresholds: Thresholds
 ) -> tuple[Interval, Change]:
     """A name has changed only if its whole interval lies beyond the factor by which equal tests can differ."""
     if min(a.failures.ended, b.failures.ended) < whole_runs.NAME_REQUESTS_MIN:
         return NO_INTERVAL, Change.RARE
-    if min(len(a.stretches), len(b.stretches)) < ROUNDS_MIN:
+    if min(len(a.stretches), len(b.stretches)) < stretches_min:
         return NO_INTERVAL, Change.FEW
     before = measure.value(a)
     after = measure.value(b)
     if _is_within_threshold(measure, before, after, thresholds):
         # Intervals for a hundred names would take half a minute.
         return NO_INTERVAL, _small_difference(before, after, is_clear=measure.are_apart(a, b))
-    interval = statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng)
+    interval = _interval(measure, a, b, rng)
     if interval.low > thresholds.latency_factor:
         return interval, Change.SLOWER
     if interval.high < 1 / thresholds.latency_factor:
@@ -432,9 +550,10 @@ def _verdict_on_name(
 def _failures(what: str, system: str, a: Failures, b: Failures, are_few: bool = False) -> Iterator[ComparedRow]:
     """Yield the row of the failures, if there were any."""
     if a.failed or b.failed:
-        otherwise = Change.FEW if are_few else Change.SAME
-        verdict = Change.SLOWER if b.exceed(a) else Change.FASTER if a.exceed(b) else otherwise
-        yield ComparedRow(what, system, "% failed", 100 * a.share, 100 * b.share, NO_INTERVAL, "", None, None, verdict)
+        verdict = changes.of_failures(a, b)
+        if are_few and verdict is Change.SAME:
+            verdict = Change.FEW
+        yield ComparedRow(what, system, FAILED_UNIT, 100 * a.share, 100 * b.share, NO_INTERVAL, "", None, None, verdict)
 
 
 def _limit(run: Recording) -> Figure | None:
@@ -470,7 +589,9 @@ def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Comp
         if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]) or not _have_alike_limits(a, b):
             verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
-        row = ComparedRow(what, before.system, "/s", before.value, after.value, NO_INTERVAL, "", None, None, verdict)
+        row = ComparedRow(
+            what, before.system, RATE_UNIT, before.value, after.value, NO_INTERVAL, "", None, None, verdict
+        )
         yield _with_warnings(row, Affects.LIMIT, a, b)
 
 
@@ -541,7 +662,11 @@ def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
             if loads[0] and are_alike:
                 yield from _quiet_writes(system, one, other)
             for name in [name for name in before if name in after]:
-                yield from _event(system, (one, before[name]), (other, after[name]), are_alike)
+                places = (one, before[name]), (other, after[name])
+                rows = _event(system, *places, are_alike)
+                if are_alike and _is_lengthened(system, *places):
+                    rows = (replace(row, verdict=Change.LENGTHENED) for row in rows)
+                yield from rows
 
 
 def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[ComparedRow]:
@@ -578,6 +703,23 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
             yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)
     in_a, in_b = (table.failures(number, system) for table, number in (a, b))
     yield from _failures(what, system, in_a, in_b)
+
+
+def _is_lengthened(system: str, a: Place, b: Place) -> bool:
+    """Whether a run of 0.17 or later has time in this event's row that an older run has in its row ``rest``."""
+    older_s = []
+    newer_s = []
+    for events, number in (a, b):
+        has_rest = any(row.cost["command"] == REST for row in events.rows)
+        for cost in events.costs(number, system):
+            if cost[ROW_END] is None or cost["at_s"] is None:
+                continue
+            duration_s = cost[ROW_END] - cost["at_s"]
+            if _definitions(ROW_END, [cost]) != {1}:
+                newer_s.append(duration_s)
+            elif has_rest:
+                older_s.append(duration_s)
+    return bool(older_s and newer_s) and max(newer_s) - max(older_s) >= LENGTHENED_S_MIN
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
@@ -661,6 +803,11 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
             yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
     if _have_close_recovery_definitions(a, b):
         yield "Recovery is shown but not judged: dkv 0.16 measures it differently. Repeat the older run to judge it."
+    if lengthened := dict.fromkeys(row.what for row in rows if row.verdict is Change.LENGTHENED):
+        yield (
+            f"Shown but not judged: {'; '.join(lengthened)}. Since dkv 0.17, an event's row lasts as long as its "
+            "disturbance. Repeat the older run to judge it."
+        )
     yield from _of_run("A", a)
     yield from _of_run("B", b)
     speeds = machine.bare_rate(a), machine.bare_rate(b)
@@ -739,6 +886,8 @@ def text(comparison: Comparison) -> str:
         answer += f"; slower within the tolerance in {slight}"
     if noisy := sum(row.system in OUR_SYSTEMS and row.verdict in TOO_NOISY for row in comparison.rows):
         answer += f"; too noisy to tell in {noisy}"
+    if disturbed := sum(row.verdict is Change.DISTURBED for row in comparison.rows):
+        answer += f"; slower but disturbed in {disturbed}"
     is_unjudged = all(row.verdict is Change.REDEFINED for row in results)
     if is_unjudged:
         answer = f"{OURS}: {counted(ours, 'result')} shown, and none judged"

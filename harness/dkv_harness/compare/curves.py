@@ -8,9 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-import msgspec
-
-from dkv_harness.compare import comparison
+from dkv_harness.compare import comparison, pooling
 from dkv_harness.compare.comparison import ComparedRow, Comparison
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
@@ -101,16 +99,4 @@ def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator
 def _joined(value: Path, pattern: str) -> Recording | None:
     """Return the runs in the folders that match as one run, which has the samples, verdicts and warnings of all."""
     runs = [recording.read(path.parent) for path in sorted(value.glob(f"{pattern}/{MANIFEST}"))]
-    if not runs:
-        return None
-    manifest = {**runs[0].manifest, "held": all(run.manifest.get("held") for run in runs)}
-    for name in ("missed", "warnings"):
-        manifest[name] = [f"{run.name}: {text}" for run in runs for text in run.manifest.get(name, ())]
-    events = (msgspec.structs.replace(row, round=number) for number, run in enumerate(runs, 1) for row in run.events)
-    return replace(
-        runs[0],
-        manifest=manifest,
-        samples=tuple(sample for run in runs for sample in run.samples),
-        events=tuple(events),
-        results=tuple(result for run in runs for result in run.results),
-    )
+    return pooling.joined(runs) if runs else None

@@ -1,4 +1,4 @@
-"""Decides whether a ratio with a confidence interval is a change, for ``compare`` and ``bench --build``. Pure."""
+"""Decides whether a ratio with a confidence interval is a change, for ``compare``, ``bench`` and ``measure``. Pure."""
 
 from __future__ import annotations
 
@@ -8,12 +8,18 @@ from enum import StrEnum
 from dkv_harness.results import statistics
 from dkv_harness.results.measurements import LIMIT_GAP, Cell, Loop
 from dkv_harness.results.statistics import Interval
-from dkv_harness.results.whole_runs import LATENCY_FACTOR, PERCENTILES
+from dkv_harness.results.whole_runs import LATENCY_FACTOR, PERCENTILES, Failures
 
 MATTERS = 0.05
 """The smallest relative difference that is a change, however certain: two runs of one program differ by this much."""
 LARGE = 0.2
 """An interval that admits both no difference and one of this size is too noisy to say that two runs are equal."""
+RATE_UNIT = "/s"
+FAILED_UNIT = "% failed"
+EVENT_FACTOR = 2.0
+"""The factor by which a result of an event must change. It is 2 because election timeouts are drawn from T to 2T."""
+STALL_MARGIN_MS = 250.0
+"""The least difference between two stalls that counts. A busy machine adds 0.1 s to a stall."""
 
 
 class Change(StrEnum):
@@ -28,6 +34,12 @@ class Change(StrEnum):
     MAYBE_WORSE = "too noisy, but may be worse"
     MAYBE_BETTER = "too noisy, but may be better"
     FEW = "too few rounds"
+    DISTURBED = "slower, but disturbed"
+    """Other programs or the load generator may have caused the difference."""
+    SEEN_BEFORE = "within the baseline's range"
+    """Worse than the median of a history, but no worse than one of its tests."""
+    LENGTHENED = "longer row, not judged"
+    """Of an event whose row lasts longer in one run only because that run's version ends rows later."""
     RARE = "too few requests"
     REDEFINED = "not judged"
     SHOWN = "for information"
@@ -87,6 +99,13 @@ def verdict(estimate: float, interval: Interval, more_is_better: bool, threshold
     if interval.low < 1 - large or interval.high > 1 + large:
         return Change.NOISY
     return Change.SAME
+
+
+def of_failures(a: Failures, b: Failures) -> Change:
+    """Judge B's share of failures against A's."""
+    if b.exceed(a):
+        return Change.SLOWER
+    return Change.FASTER if a.exceed(b) else Change.SAME
 
 
 def loss(ratio: float, more_is_better: bool) -> float:

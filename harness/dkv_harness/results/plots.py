@@ -47,6 +47,8 @@ class Line:
     curve: tuple[tuple[float, float], ...] = ()
     style: wording.Style | None = None
     """Replaces the system's own style."""
+    is_joined: bool = True
+    """Whether a line connects the markers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,7 +291,8 @@ def _line(axes: Axes, line: Line) -> None:
     ]
     common: dict[str, Any] = {"color": style.light, "zorder": 4 if ours else 3}
     path = line.curve or tuple(zip(xs, ys, strict=True))
-    axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
+    if line.is_joined:
+        axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
     axes.errorbar(
         xs, ys, yerr=whiskers, fmt=style.marker, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
         markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,

@@ -212,6 +212,9 @@ class Interval:
         return self.low <= limit <= self.high
 
 
+NO_INTERVAL = Interval(0.0, 0.0, 0.0)
+
+
 def confidence_max(count: int) -> float:
     """Return the probability that the range of ``count`` values contains the true median."""
     return 1 - 2.0 ** (1 - count)

@@ -34,6 +34,10 @@ single stall, which a bootstrap misses because a third of its resamples omit it.
 """
 NAME_REQUESTS_MIN = 50
 """The fewest requests with which a name is judged: five in each stretch."""
+NAME_STRETCHES_MIN = 5
+"""The fewest stretches in which a name must occur, unless the test has fewer. The requests of a burst, such as a
+fleet's deploy, are all slow or all fast, so three bursts would look like hundreds of measurements that agree.
+"""
 FAILURES_FACTOR = 2.0
 FAILURES_POINTS = 0.05
 FAILURES_SIGMAS = 3.0

@@ -7,10 +7,12 @@ from random import Random
 import pytest
 from dkv_harness.compare import comparison, curves
 from dkv_harness.errors import Refused
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.verdict import Cause, Reason
 from dkv_harness.measure import tables
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
@@ -97,6 +99,26 @@ def test_every_warning_reaches_every_view(tmp_path):
         assert "Locust fell behind schedule" in str(view)
         assert "--dkv-zipf has no effect" in str(view)
     assert compared(run, run).exit_code == 0
+
+
+def test_a_late_generator_leaves_a_slower_run_undecided(tmp_path):
+    _, sound, _ = keep(tmp_path / "sound", 0)
+    _, late, _ = keep(tmp_path / "late", 0, late_s=0.15, slowdown=lambda *_: 3)
+    found = compared(sound, late)
+    assert found.exit_code == 2
+    assert "Locust fell behind schedule" in found.undecided
+
+
+@pytest.mark.parametrize(
+    ("happened", "code"),
+    [
+        ({"troubles": [Reason(Cause.GUARANTEE, "a watch missed a change")]}, 1),
+        ({"history": Check(name="linearizability", validity=Validity.INVALID, sentence="a read was stale")}, 1),
+        ({"history": Check(name="linearizability", validity=Validity.UNKNOWN, sentence="the search timed out")}, 2),
+    ],
+)
+def test_a_kept_run_with_a_broken_guarantee_is_a_regression(tmp_path, happened, code):
+    assert compared(keep(tmp_path / "a", 0)[1], keep(tmp_path / "b", 0, **happened)[1]).exit_code == code
 
 
 def test_only_affected_results_are_marked(tmp_path):

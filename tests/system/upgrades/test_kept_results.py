@@ -81,5 +81,10 @@ def test_a_load_test_is_a_baseline_for_a_new_one(name):
     assert done.returncode == 0, done.stdout
     told = run("dkv-harness", "compare", name, "new").stdout
     (stall,) = (line for line in told.splitlines() if "ms stall" in line)
-    assert stall.endswith(("no difference seen", "slower", "faster")), told
+    assert stall.endswith(("no difference seen", "slower", "faster", "slower, but disturbed")), told
     assert "define these differently" not in told
+    if name == "locust":
+        shown = run("dkv-harness", "compare", name, name, "new", "--out", "trend")
+        assert shown.returncode in (0, 1, 2), shown.stdout
+        assert "other settings" not in shown.stdout
+        assert version_of(name) in Path("trend", "report.html").read_text()

@@ -1,0 +1,80 @@
+"""Synthetic load tests, as ``compare`` reads them from their directories."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+from dkv_harness.results import recording, statistics
+from dkv_harness.results.causes import Profile
+from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.results.measurements import EventList
+from dkv_harness.results.record import Caveat, Requests, Result
+from dkv_harness.results.recording import Recording, RunFiles
+
+from tests.harness.bench import synthetic
+
+STRETCHES = 5
+BUSY_MACHINE = {"profile": Profile(other_programs=0.7, locust_core_wait=0.4)}
+BUSY_GENERATOR = {"warnings": (Caveat("the load generator was too busy.", is_generator_delay=True),)}
+FAILED = {"held": False, "missed": ("requirement MISSED: p99<1ms",)}
+BROKEN = {"held": False, "missed": ("guarantee MISSED: two leaders",), "broken_guarantees": ("two leaders",)}
+
+
+def load_test(
+    latency_ms: float = 10,
+    *,
+    rate_per_s: int = 100,
+    failed: int = 0,
+    users: int = 8,
+    stall_s: float | None = None,
+    stretches_ms: Sequence[float] = (),
+    **fields: Any,
+) -> Recording:
+    """Return a test whose requests all take ``latency_ms``, or in each second what ``stretches_ms`` says.
+
+    With ``stall_s`` it has a kill that stalls one request for so long. ``fields`` go into its ``Result``.
+    """
+    stretches = [{round(1e3 * ms): rate_per_s} for ms in stretches_ms or [latency_ms] * STRETCHES]
+    samples = tuple(
+        synthetic.sample(
+            Random(1), "dkv", synthetic.set_cell(users), number, generator="locust", duration_s=1,
+            completed=rate_per_s, failed=0, histogram=statistics.histogram(counts).encode().decode(),
+        )
+        for number, counts in enumerate(stretches)
+    )  # fmt: skip
+    answers_us = sum(map(Counter, stretches), Counter())
+    requests = Requests(succeeded=answers_us.total(), failed=failed, rate_per_s=rate_per_s, answers_us=dict(answers_us))
+    result = Result(duration_s=len(stretches), all=requests, **fields)
+    manifest = {"kind": "locust", "held": result.held, "began": "2027-01-05T02:43:00+00:00", "load": {"zipf": 0.99}}
+    manifest["versions"] = {"dkv": "dkv 0.17.0 (plain)"}
+    events = () if stall_s is None else kill(stall_s)
+    return Recording("run", manifest, samples, (), events, (result,))
+
+
+def kill(stall_s: float, *, row_s: float = 4, failed: int = 0) -> tuple:
+    """Return the rows of a kill at 100 s, in a test that lasts until 110 s. What its row leaves is in ``rest``."""
+    requests = [Request(96 + at / 100, 0.002, True, "") for at in range(1400)]
+    requests[405] = requests[405]._replace(took_s=stall_s)
+    for at in range(410, 410 + failed):
+        requests[at] = requests[at]._replace(code="NO_LEADER")
+    windows = [EventWindow("quiet", 96, 96, 100), EventWindow("kill leader", 100, 100, 100 + row_s)]
+    if row_s < 10:
+        windows.append(EventWindow("rest", 100 + row_s, 100 + row_s, 110))
+    listed = EventList("", ("kill leader",), 4, False, False)
+    return tuple(kept_rows(listed, "dkv", 1, costs(requests, windows), 96))
+
+
+def keep(path: Path, run: Recording) -> str:
+    """Write the test's files, and return its directory as an argument for ``compare``."""
+    files = RunFiles(path, dict(run.manifest))
+    for sample in run.samples:
+        files.sample(sample)
+    if run.events:
+        files.events(run.events)
+    (path / recording.RESULT).write_bytes(msgspec.json.encode(run.results[0]))
+    return str(path)

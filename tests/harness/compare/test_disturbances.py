@@ -1,0 +1,105 @@
+"""``compare`` of two load tests: what a disturbance, a broken guarantee and a longer row do to the verdict."""
+
+from dataclasses import replace
+from random import Random
+
+import msgspec
+import pytest
+from dkv_harness.compare.comparison import compare, text
+from dkv_harness.results import disturbances
+from dkv_harness.results.causes import Diagnosis, Limiter, Profile
+from dkv_harness.results.changes import Change
+from dkv_harness.results.load_record import LoadRecord, Observed
+from dkv_harness.results.record import Affects, Caveat, Limit, Requests
+
+from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, kill, load_test
+
+LOCUST_WAS_BUSY = Diagnosis(Limiter.LOAD_GENERATOR, "Locust used 95%")
+
+
+@pytest.mark.parametrize(
+    ("fields", "sentence"),
+    [
+        ({}, ""),
+        (BUSY_MACHINE, "other programs took 70% of the machine's CPU, and the test waited for a core 40% of the time"),
+        ({"profile": Profile(other_programs=0.7, locust_cpu=0.2)}, ""),
+        ({"profile": Profile(stolen=0.3)}, "the hypervisor withheld 30% of this virtual machine's CPU time (steal)"),
+        (BUSY_GENERATOR, "the load generator was too busy"),
+        ({"warnings": (Caveat("no more users could be added", (Affects.LATENCY,)),)}, ""),
+        ({"diagnosis": LOCUST_WAS_BUSY}, "Locust used 95%"),
+        ({"diagnosis": LOCUST_WAS_BUSY, "limit": Limit(100, "", "")}, ""),
+    ],
+)
+def test_only_other_programs_and_the_generator_disturb_a_test(fields, sentence):
+    assert disturbances.of_test(load_test(**fields).results[0]) == sentence
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "code", "reason"),
+    [
+        (load_test(), load_test(30), 1, ""),
+        (load_test(), load_test(30, **BUSY_MACHINE), 2, "slower run B was disturbed: other programs took 70%"),
+        (load_test(), load_test(30, **BUSY_GENERATOR), 2, "slower run B was disturbed: the load generator"),
+        (load_test(), load_test(rate_per_s=80, **BUSY_MACHINE), 2, "slower run B"),
+        (load_test(stall_s=0.1), load_test(stall_s=1, **BUSY_MACHINE), 2, "slower run B"),
+        (load_test(**BUSY_MACHINE), load_test(13, **BUSY_MACHINE), 2, "slower run B"),
+        (load_test(30, **BUSY_MACHINE), load_test(), 2, "slower run A"),
+        (load_test(**BUSY_MACHINE), load_test(30), 1, ""),
+        (load_test(30), load_test(**BUSY_MACHINE), 0, ""),
+        (load_test(), load_test(10.2, **BUSY_MACHINE), 0, ""),
+        (load_test(), load_test(failed=50, **BUSY_MACHINE), 1, ""),
+        (load_test(), load_test(**FAILED), 2, "B is a load test that failed"),
+        (load_test(), load_test(**BROKEN, **BUSY_MACHINE), 1, ""),
+        (load_test(**BROKEN), load_test(**BROKEN), 1, ""),
+        (load_test(users=1), load_test(**BROKEN), 1, ""),
+        (load_test(**BROKEN), load_test(), 0, ""),
+    ],
+)
+def test_a_disturbance_of_the_slower_run_excuses_its_times_and_nothing_else(a, b, code, reason):
+    found = compare(a, b, Random(0))
+    assert found.exit_code == code, text(found)
+    assert reason in found.undecided
+
+
+def of_0_16(events):
+    for row in events:
+        del row.cost["definitions"]["to_s"]
+    return events
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "code"),
+    [
+        (of_0_16(kill(0.1)), kill(2, row_s=9, failed=300), 0),
+        (of_0_16(kill(0.1)), kill(2, row_s=4.2), 1),
+        (of_0_16(kill(0.1, row_s=10)), kill(2, row_s=12), 1),
+        (kill(0.1), kill(2, row_s=9), 1),
+    ],
+    ids=["lengthened", "as long as before", "the older run has no rest", "both of 0.17"],
+)
+def test_a_row_is_left_unjudged_only_if_the_newer_version_lengthened_it(older, newer, code):
+    found = compare(replace(load_test(), events=older), replace(load_test(), events=newer), Random(0))
+    (stall,) = (row for row in found.rows if row.unit == "ms stall")
+    assert (found.exit_code, stall.verdict) == (code, Change.SLOWER if code else Change.LENGTHENED)
+    assert stall.b > 10 * stall.a
+    assert ("Shown but not judged: event 1, kill leader" in text(found)) == (code == 0)
+
+
+@pytest.mark.parametrize(("instances", "code"), [(0, 2), (2, 2), (200, 0)])
+def test_a_noisy_tail_is_undecided_unless_it_is_the_start_of_a_fleet(instances, code):
+    load = LoadRecord(observed=Observed(instances=instances))
+    a, b = (load_test(stretches_ms=[start_ms] + [10] * 9, load=load) for start_ms in (300, 500))
+    assert compare(a, b, Random(0)).exit_code == code
+
+
+@pytest.mark.parametrize(("bursts", "verdict"), [(3, Change.FEW), (5, Change.SLOWER)])
+def test_a_name_is_judged_only_if_it_occurs_in_enough_stretches(bursts, verdict):
+    def with_deploys(micros):
+        run = load_test(stretches_ms=[10] * 10)
+        deploys = Requests(succeeded=100 * bursts, answers_us={micros: 100 * bursts})
+        names = {"deploy": deploys, "flag": Requests()}
+        stretches_us = {"deploy": [{micros: 100}] * bursts}
+        return replace(run, results=(msgspec.structs.replace(run.results[0], names=names, stretches_us=stretches_us),))
+
+    found = compare(with_deploys(16_000), with_deploys(35_000), Random(0))
+    assert [row.verdict for row in found.rows if row.name == "deploy"] == [verdict]

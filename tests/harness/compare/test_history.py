@@ -1,0 +1,225 @@
+"""``compare`` of a history: which runs count, when the last is a regression, and what is shown."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from dkv_harness.cli.main import verbs
+from dkv_harness.compare import history, pooling, trend
+from dkv_harness.compare.history import Kept, Status
+from dkv_harness.results import statistics
+from dkv_harness.results.changes import DEFAULTS, Thresholds
+from dkv_harness.results.measurements import HIGHEST_RATE, Figure
+from dkv_harness.results.record import Limit
+
+from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, load_test
+
+WORKFLOW = Path(__file__).parents[3] / "harness/docs/tutorial/load.yml"
+
+
+@pytest.fixture(autouse=True)
+def _fast(monkeypatch):
+    monkeypatch.setattr(statistics, "RESAMPLES", 400)
+
+
+def judged(*runs, accepted=None, thresholds=DEFAULTS):
+    tests = [Kept(f"night-{number}", run, number == accepted) for number, run in enumerate(runs, 1)]
+    return history.judge(tests, thresholds)
+
+
+def search(rate_per_s):
+    run = load_test(limit=Limit(rate_per_s, "p99<100ms", "the cluster"))
+    return replace(run, figures=(Figure(system="dkv", name=HIGHEST_RATE, round=1, value=rate_per_s, unit="/s"),))
+
+
+@pytest.mark.parametrize(
+    ("make", "values", "code"),
+    [
+        (load_test, (10, 11, 9, 10), 0),
+        (load_test, (10, 11, 9, 16), 1),
+        (load_test, (10, 11, 9, 14), 0),
+        (load_test, (20, 10, 10, 19), 0),
+        (load_test, (20, 10, 10, 25), 1),
+        (load_test, (14, 10, 17), 0),
+        (load_test, (14, 10, 19), 1),
+        (lambda rate: load_test(rate_per_s=rate), (100, 101, 99, 90), 1),
+        (lambda rate: load_test(rate_per_s=rate), (89, 100, 100, 90), 0),
+        (lambda rate: load_test(rate_per_s=rate), (100, 100, 200, 97), 0),
+        (lambda stall_s: load_test(stall_s=stall_s), (0.2, 0.3, 0.2, 1), 1),
+        (lambda stall_s: load_test(stall_s=stall_s), (1.1, 0.3, 0.2, 1), 0),
+        (lambda failed: load_test(failed=failed), (0, 0, 1, 40), 1),
+        (lambda failed: load_test(failed=failed), (45, 0, 0, 0, 0, 40), 0),
+        (search, (1000, 1100, 1000, 800), 1),
+        (search, (700, 1100, 1000, 800), 0),
+        (search, (1000, 1000, 1100, 900), 0),
+    ],
+)
+def test_a_regression_exceeds_the_threshold_against_the_median_and_is_worse_than_all(make, values, code):
+    found = judged(*map(make, values))
+    assert found.baseline == tuple(range(len(values) - 1)), trend.text(found)
+    assert found.exit_code == code, trend.text(found)
+
+
+def test_a_tolerance_replaces_the_threshold_of_a_history():
+    assert judged(*map(load_test, (10, 11, 9, 14)), thresholds=Thresholds(0.1)).exit_code == 1
+
+
+def test_a_slowdown_stays_red_for_five_nights_and_ends_with_its_repair():
+    nights = [*map(load_test, (10, 11, 9, 31, 30, 32, 29, 30, 10))]
+    assert [judged(*nights[:count]).exit_code for count in range(3, 10)] == [0, 1, 1, 1, 1, 1, 0]
+    assert judged(*nights[:8]).baseline == (0, 1, 2)
+
+
+def test_an_accepted_run_is_the_new_level():
+    nights = [*map(load_test, (10, 11, 30, 31, 30, 90))]
+    assert [judged(*nights[:count], accepted=4).exit_code for count in range(3, 7)] == [1, 0, 0, 1]
+    assert judged(*nights, accepted=4).baseline == (3, 4)
+
+
+def test_accepting_a_run_does_not_excuse_its_broken_guarantee():
+    assert judged(load_test(), load_test(**BROKEN), accepted=2).exit_code == 1
+
+
+def with_load(run, **load):
+    return replace(run, manifest={**run.manifest, "load": load})
+
+
+@pytest.mark.parametrize(
+    ("earlier", "status"),
+    [
+        (load_test(40, **BUSY_MACHINE), Status.DISTURBED),
+        (load_test(40, **BUSY_GENERATOR), Status.DISTURBED),
+        (load_test(14, **FAILED), Status.FAILED),
+        (load_test(14, **BROKEN), Status.REGRESSION),
+        (load_test(stretches_ms=[10, 10, 18, 18, 18]), Status.SUSPECT),
+        (load_test(40, users=64), Status.OTHER_SETTINGS),
+        (load_test(40, stall_s=0.1), Status.OTHER_SETTINGS),
+        (with_load(load_test(40), zipf=0), Status.OTHER_SETTINGS),
+        (None, Status.NO_RESULT),
+    ],
+)
+def test_a_run_that_does_not_count_hides_no_later_regression(earlier, status):
+    found = judged(load_test(), earlier, load_test(16))
+    assert (found.entries[1].status, found.baseline, found.exit_code) == (status, (0,), 1)
+
+
+def test_a_setting_that_an_older_version_did_not_record_is_no_difference():
+    assert judged(with_load(load_test()), load_test(), load_test()).baseline == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("runs", "code", "reason"),
+    [
+        ([load_test(), load_test(), load_test(30, **BUSY_MACHINE)], 2, "other programs took 70%"),
+        ([load_test(), load_test(), load_test(**BUSY_MACHINE)], 0, ""),
+        ([load_test(), load_test(), load_test(30, failed=50, **BUSY_MACHINE)], 1, "% failed"),
+        ([load_test(**BUSY_GENERATOR)] * 3, 2, "no baseline, and was disturbed: the load generator"),
+        ([load_test(), load_test(), load_test(**FAILED)], 2, "failed: requirement MISSED"),
+        ([load_test(), load_test(), load_test(users=64)], 2, "first baseline"),
+        ([load_test(**BROKEN)], 1, "two leaders"),
+    ],
+)
+def test_the_last_line_gives_the_reason_for_the_exit_code(runs, code, reason):
+    found = judged(*runs)
+    assert found.exit_code == code
+    assert reason in trend.text(found).splitlines()[-1]
+
+
+def test_a_thinned_baseline_has_stretches_from_every_second_of_its_tests():
+    run = pooling.thinned(pooling.joined([load_test(stretches_ms=range(1, 11))] * 20), 20)
+    assert len(run.samples) == len(run.results) == 20
+    assert len({sample.round for sample in run.samples}) >= 8
+
+
+def test_the_charts_mark_regressions_and_leave_out_other_settings():
+    found = judged(load_test(stall_s=0.1), load_test(users=1), load_test(stall_s=0.1), load_test(30, stall_s=1))
+    throughput, latency, failures, stalls = trend.charts(found)
+    assert [label for _, label in throughput.ticks] == [f"{number}: 01-05\n0.17.0" for number in (1, 3, 4)]
+    p99, _, regressions = latency.lines
+    assert [(point.x, point.y.median) for point in p99.points] == [(1, 10), (3, 10), (4, 30)]
+    assert {point.x for point in regressions.points} == {4}
+    assert [point.y.median for point in failures.lines[0].points] == [0, 0, 0]
+    assert stalls.lines[0].system == "1 kill leader"
+    assert [point.y.median for point in stalls.lines[0].points] == pytest.approx([100, 100, 1000])
+
+
+def compare(*words):
+    return CliRunner().invoke(verbs, ["compare", *map(str, words)])
+
+
+def kept(folder, *latencies_ms):
+    return [keep(folder / f"night-{number:02}", load_test(ms)) for number, ms in enumerate(latencies_ms, 1)]
+
+
+def test_the_command_prints_a_row_for_each_run_and_reads_the_file_that_accepts_one(tmp_path):
+    nights = kept(tmp_path, 10, 10, 30)
+    (tmp_path / "empty").mkdir()
+    done = compare(tmp_path / "empty", *nights, "-o", "json")
+    verdicts = [run["verdict"] for run in json.loads(done.stdout)["runs"]]
+    assert (done.exit_code, verdicts) == (1, ["no result", "first baseline", "no regression", "regression"])
+    Path(nights[2], "accepted").touch()
+    done = compare(*nights)
+    assert done.exit_code == 0
+    assert done.stdout.splitlines()[3].split()[:6] == ["3", "night-03", "accepted", "2027-01-05", "02:43", "0.17.0"]
+
+
+@pytest.mark.slow
+def test_the_page_has_the_charts_and_shows_names_as_text(tmp_path):
+    runs = [keep(tmp_path / name, load_test(stall_s=0.1)) for name in ("a", "<script>")]
+    assert compare(*runs, "--out", tmp_path / "trend").exit_code == 0
+    assert compare(*runs, tmp_path / "trend", "--out", tmp_path / "trend").exit_code == 0
+    page = (tmp_path / "trend/report.html").read_text()
+    assert page.count("<img") == 4
+    assert "&lt;script&gt;" in page
+    assert "<script>" not in page
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "refusal"),
+    [
+        ("night-01", 64, "two or more runs"),
+        ("night-01 night-02 --out night-02", 64, "whose report would be replaced"),
+        ("night-01 night-02 empty", 3, "not a benchmark directory"),
+        ("night-01 curve night-02", 3, "is the output of `measure`"),
+        ("night-01 bench night-02", 3, "is a run of `bench`"),
+    ],
+)
+def test_a_history_that_cannot_be_judged_is_refused(tmp_path, monkeypatch, words, code, refusal):
+    monkeypatch.chdir(tmp_path)
+    kept(tmp_path, 10, 10)
+    for path in map(Path, ("empty/other", "curve/curve.csv", "bench/samples.jsonl")):
+        path.parent.mkdir()
+        path.touch()
+    done = compare(*words.split())
+    assert done.exit_code == code
+    assert refusal in done.output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("last", "code", "warns", "runs_left"),
+    [(load_test(), 0, False, 30), (load_test(30), 1, False, 32), (load_test(30, **BUSY_MACHINE), 0, True, 32)],
+    ids=["passed", "regression", "cannot tell"],
+)
+def test_the_workflow_warns_at_exit_code_2_and_deletes_runs_only_after_a_pass(tmp_path, last, code, warns, runs_left):
+    steps = yaml.safe_load(WORKFLOW.read_text())["jobs"]["load"]["steps"]
+    (script,) = (step["run"] for step in steps if "dkv-harness compare" in step.get("run", ""))
+    for number in range(30):
+        (tmp_path / f"history/failed-{number}").mkdir(parents=True)
+    kept(tmp_path / "history", 10)
+    keep(tmp_path / "history/tonight", last)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    variables = os.environ | {"PATH": path, "GITHUB_STEP_SUMMARY": "summary.md"}
+    done = subprocess.run(
+        ["bash", "-e", "-c", script], cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=120
+    )
+    assert (done.returncode, "::warning" in done.stdout) == (code, warns), done.stderr
+    assert len([*(tmp_path / "history").iterdir()]) == runs_left
+    assert "tonight" in (tmp_path / "summary.md").read_text()
+    assert (tmp_path / "trend.html").exists()
