@@ -551,14 +551,15 @@ class MeasureExit(ExitCode):
     """The exit codes of ``dkv-harness measure``. What was measured before a failure or Ctrl-C is kept."""
 
     DONE = 0, "every value was measured"
-    FAILED = 1, "a value failed"
-    TROUBLE = 3, "error"
+    FAILED = 1, "a value failed, or with --tolerance was slower"
+    UNDECIDED = 2, "inconclusive with --tolerance"
+    TROUBLE = 3, "error, or with --tolerance a value failed"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
 
 
 class CompareExit(ExitCode):
-    """The exit codes of ``dkv-harness compare``, which compares two benchmark runs."""
+    """The exit codes of ``dkv-harness compare``, which judges kept runs."""
 
     FINE = 0, "no regression"
     SLOWER = 1, "regression"

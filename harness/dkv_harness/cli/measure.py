@@ -9,7 +9,7 @@ import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
-from dkv_harness.cli.options import port_offset_option, production_option
+from dkv_harness.cli.options import Tolerance, port_offset_option, production_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
@@ -53,6 +53,11 @@ from dkv_harness.exits import ended, wants_json
     "second).",
 )
 @click.option(
+    "--tolerance",
+    type=Tolerance(),
+    help="Exit with 1 if a configuration is slower than the first by more than this, such as 10%. Implies --no-limit.",
+)
+@click.option(
     "--rounds",
     type=click.IntRange(1, 99),
     default=3,
@@ -74,6 +79,7 @@ def measure(
     vary: tuple[str, ...],
     production: bool,
     no_limit: bool,
+    tolerance: float | None,
     rounds: int,
     out: Path | None,
     port_offset: int,
@@ -98,7 +104,7 @@ def measure(
       dkv-harness measure --vary production=no,yes --round-trip 1ms --flush 2ms
       dkv-harness measure --vary round-trip=0,1ms,10ms -- --dkv-events 'kill leader'
       dkv-harness measure --vary nodes=3,5 --rate 1000 -- --dkv-require 'p99<50ms' --dkv-events 'roll all'
-      dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve'
+      dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve' --tolerance 10%
     """
     if len(vary) not in (1, 2):
         raise click.UsageError("`measure` needs one or two --vary options, such as --vary nodes=3,5,7.")
@@ -119,7 +125,8 @@ def measure(
             out=out,
             port_offset=port_offset,
             as_json=as_json,
-            finds_limits=not no_limit,
+            finds_limits=not no_limit and tolerance is None,
+            tolerated_share=tolerance,
         )
 
     ended(work, wants_json(context, output))

@@ -18,7 +18,7 @@ from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.processes.builds import part
 from dkv_harness.errors import UsageError
 from dkv_harness.load.pages.results import PAGE
-from dkv_harness.measure import cores, results, runs, tables
+from dkv_harness.measure import cores, results, runs, tables, tolerance
 from dkv_harness.measure.factors import variants_of
 from dkv_harness.measure.figures import Curve, Row
 from dkv_harness.measure.files import CSV
@@ -41,10 +41,13 @@ def measure(
     port_offset: int,
     as_json: bool,
     finds_limits: bool = True,
+    tolerated_share: float | None = None,
 ) -> int:
     """Measure the curve, keep it in ``out``, and return the exit code. Raises HarnessError."""
     variants = variants_of([vary] if isinstance(vary, str) else vary, fixed, port_offset)
-    curve = Curve([Row(variant) for variant in variants])
+    if tolerated_share is not None and len(variants) == 1:
+        raise UsageError("--tolerance judges each row against the first, so give --vary two or more values")
+    curve = Curve([Row(variant) for variant in variants], tolerance=tolerated_share)
     out = out or Path("runs", "-".join([time.strftime("%Y%m%d-%H%M%S", time.gmtime()), *curve.factors]))
     if out.exists() and any(out.iterdir()):
         raise UsageError(f"{out} is not empty, and its results would be mixed with the new ones: choose another --out")
@@ -69,6 +72,8 @@ def measure(
     code = _exit_code(curve)
     if as_json:
         document = {"ok": code == MeasureExit.DONE, "run": str(out), "rows": list(tables.records(curve))}
+        if curve.tolerance is not None:
+            document["judged"] = tolerance.judge(curve)
         print(msgspec.json.encode(document).decode())
     else:
         print("", *map(clean, tables.text(curve).splitlines()), sep="\n", flush=True)
@@ -83,6 +88,8 @@ def measure(
 def _exit_code(curve: Curve) -> MeasureExit:
     if not curve.is_complete:
         return MeasureExit.INTERRUPTED
+    if curve.tolerance is not None:
+        return tolerance.exit_code(curve)
     if any(row.failures for row in curve.rows):
         return MeasureExit.FAILED
     return MeasureExit.DONE

@@ -195,6 +195,8 @@ class Curve:
     terms: Sequence[Term] = ()
     """The requirement that the user has given."""
     is_of_fleet: bool = False
+    tolerance: float | None = None
+    """The share by which a row may be slower than the first, if the rows are judged."""
 
     def offered_per_s(self, row: Row) -> float | None:
         """Return the rate of a row's rounds, or None if its users keep their own pace."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dkv_harness.load.pages import page as pages
 from dkv_harness.load.pages.results import PAGE, PLOTS
-from dkv_harness.measure import answers, charts, event_charts, tables
+from dkv_harness.measure import answers, charts, event_charts, tables, tolerance
 from dkv_harness.measure.figures import Curve
 from dkv_harness.measure.files import CSV
 from dkv_harness.results import plots
@@ -35,6 +35,7 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
     overview = charts.overview(curve, title)
     parts = [
         f'<header class="dkv"><h1>{title}</h1></header>',
+        _judgement(curve),
         _answer(curve),
         _picture(out, overview) if overview.panels else "",
         pages.banner("FAILED", tables.failures(curve)),
@@ -46,6 +47,14 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
         parts += of_events
     parts += [_picture(out, chart) for chart in charts.charts(curve)]
     write_atomically(out / PAGE, pages.document(title, [*parts, _links(curve)], facts).encode())
+
+
+def _judgement(curve: Curve) -> str:
+    if curve.tolerance is None:
+        return ""
+    verdict, sentence = tolerance.conclusion(curve)
+    colour = {tolerance.PASSED: pages.GREEN, tolerance.CANNOT_TELL: pages.AMBER}.get(verdict, pages.RED)
+    return f'{pages.banner(verdict, [sentence], colour)}<div class="dkv">{pages.grid(tolerance.cells(curve))}</div>'
 
 
 def _answer(curve: Curve) -> str:

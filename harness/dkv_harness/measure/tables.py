@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from dkv_harness.measure import answers, merging
+from dkv_harness.measure import answers, merging, tolerance
 from dkv_harness.measure.figures import (
     CLUSTER,
     COLUMNS,
@@ -167,6 +167,10 @@ def text(curve: Curve) -> str:
     lines += [f"FAILED: {failure}" for failure in failures(curve)]
     if answer := answers.lines(curve):
         lines += ["", f"{question(curve)}:", *answer]
+    if judged := tolerance.cells(curve):
+        lines += ["", *table(judged, 2)]
+    if curve.tolerance is not None:
+        lines += ["", ": ".join(tolerance.conclusion(curve))]
     return "\n".join(lines)
 
 

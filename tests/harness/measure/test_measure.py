@@ -8,9 +8,11 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import psutil
 import pytest
 from click.testing import CliRunner
+from dkv_harness.bench.runner import in_turn
 from dkv_harness.cli.main import verbs
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.measure import charts, commands, cores, runs
@@ -24,6 +26,7 @@ from dkv_harness.results.load_record import LoadRecord, Observed
 from dkv_harness.results.record import EventResult, Limit, Requests, Result, SearchStep
 
 from tests.benchmarks.known_capacity import serving
+from tests.harness.compare.load_tests import BUSY_MACHINE, FAILED
 from tests.system.processes import eventually
 
 
@@ -90,6 +93,7 @@ def rows_in(out):
         ("--vary nodes=1 --vary users=1,2,3,4,5,6,7", "1 to 6 values"),
         ("--vary rate=100 --users 8", "closed loop"),
         ("--vary rate=5s:100", "requests per second"),
+        ("--vary nodes=1 --tolerance 10%", "two or more values"),
         ("--vary keys=0", "from 1 to 100M"),
         ("--vary keys=1MB", "such as 5000, 100k or 1M"),
         ("--vary users=0", "from 1 to"),
@@ -445,3 +449,59 @@ def test_each_event_is_shown_by_the_number_of_keys(undrawn, tmp_path, monkeypatc
     stalls, *_ = drawn["events"].panels
     assert [(point.x, point.y.median) for point in stalls.lines[0].points] == [(10_000, 10), (1_000_000, 1_000)]
     assert "endless" in drawn["events"].finding
+
+
+def rounds_of(*latencies_ms, **fields):
+    return [round_of(round(1e3 * latency_ms), **fields) for latency_ms in latencies_ms]
+
+
+def rounds_with(**counts):
+    return 3 * [Result(duration_s=1, all=msgspec.structs.replace(round_of(2000).all, **counts))]
+
+
+def rounds_with_stalls(*stalls_ms):
+    return [round_of(2000, events=(EventResult("kill leader", stall_ms),)) for stall_ms in stalls_ms]
+
+
+USUAL = rounds_of(2, 2, 2)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "code", "conclusion"),
+    [
+        (USUAL, rounds_of(2, 2.1, 1.9), 0, "PASSED"),
+        (USUAL, rounds_of(1, 1, 1), 0, "PASSED"),
+        (USUAL, rounds_of(40, 44, 38), 1, "SLOWER: worse than flush 0 beyond the tolerance of 10%: flush 20ms"),
+        (rounds_of(2, 4, 8), rounds_of(2.4, 4.8, 9.6), 1, "SLOWER"),
+        (USUAL, rounds_of(2, 2, 5), 2, "CANNOT TELL: a row may be slower"),
+        (USUAL[:2], rounds_of(40, 40), 2, "CANNOT TELL"),
+        (USUAL, rounds_of(40, 44, 38, **BUSY_MACHINE), 2, "flush 20ms was disturbed: other programs took 70%"),
+        (rounds_of(4, 4, 4, **BUSY_MACHINE), USUAL, 2, "flush 0 was disturbed"),
+        (USUAL, rounds_of(40, 44) + rounds_of(38, **BUSY_MACHINE), 1, "SLOWER"),
+        (USUAL, rounds_with(rate_per_s=80), 1, "SLOWER"),
+        (USUAL, rounds_with(failed=10), 1, "SLOWER"),
+        (rounds_with_stalls(200, 300, 250), rounds_with_stalls(900, 1000, "never"), 1, "SLOWER"),
+        (rounds_with_stalls(200, 950, 250), rounds_with_stalls(900, 1000, 990), 2, "CANNOT TELL"),
+        (rounds_with_stalls(200, 300, 250), rounds_with_stalls(400, 450, 420), 0, "PASSED"),
+        (USUAL, rounds_of(40, 44) + rounds_of(38, **FAILED), 3, "FAILED"),
+        (USUAL, 3 * [HarnessError("n1 did not start")], 3, "FAILED"),
+    ],
+)
+def test_a_tolerance_judges_each_row_against_the_first_round_by_round(
+    undrawn, tmp_path, first, second, code, conclusion
+):
+    for number, pair in enumerate(zip(first, second, strict=True)):
+        undrawn.outcomes += in_turn(pair, number)
+    words = f"--vary flush=0,20ms --users 8 --tolerance 10% --rounds {len(first)}"
+    done = measure(tmp_path, *words.split())
+    assert done.exit_code == code, done.output
+    assert conclusion in done.stdout.splitlines()[-1]
+    assert f"<b>{done.stdout.splitlines()[-1].partition(':')[0]}</b>" in (tmp_path / "report.html").read_text()
+
+
+def test_a_tolerance_skips_the_search_and_adds_its_results_to_the_json(undrawn, tmp_path):
+    undrawn.outcomes = 2 * USUAL
+    done = measure(tmp_path, "--vary", "flush=0,20ms", "--tolerance", "10%", "-o", "json")
+    assert {name for _, name, _ in undrawn.asked} == {"round-1", "round-2", "round-3"}
+    judged = [(each["what"], each["unit"], each["ratio"]) for each in json.loads(done.stdout)["judged"]]
+    assert judged == [("all requests", "ms p50", 1), ("all requests", "ms p99", 1), ("reads", "ms p50", 1)]
