@@ -129,7 +129,7 @@ BESIDE_THE_DOOR = {
     "harness/dkv_harness/faults/disk/namespace.py": {"/proc/", "ctypes"},  # There is no substitute, as for networks.
     "harness/dkv_harness/faults/disk/operations.py": {"O_PATH", "/proc/self/fd/"},
     "harness/dkv_harness/faults/injectors/slow_flushes.py": {"ctypes", "prctl", "fsync", "fdatasync"},  # For `bench`.
-    "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
+    "harness/dkv_harness/bench/process_usage.py": {"io_counters"},  # `bench` refuses to run on other systems.
 }
 
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from dkv.notation import counted
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine_speed
 from dkv_harness.bench.events.tables import tables_of
-from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.matrix import SHARE, YCSB_RECORD_BYTES
+from dkv_harness.bench.stall_detector import PAUSES
 from dkv_harness.results import statistics, wording
 from dkv_harness.results.measurements import Cell, Loop, Sample
 from dkv_harness.results.recording import Recording
@@ -236,7 +236,7 @@ def _load(recording: Recording) -> str:
 
 
 def _machine_speed(recording: Recording) -> str:
-    found = machine.bare_rate(recording)
+    found = machine_speed.bare_rate(recording)
     return f"Machine baseline: a bare HTTP server answered {wording.spread(found, '/s')}." if found else ""
 
 

@@ -33,7 +33,7 @@ from dkv_harness.bench import (
     clients,
     costs,
     failovers,
-    machine,
+    machine_speed,
     matrix,
     overview,
     run,
@@ -308,10 +308,10 @@ def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
 
     async def measure(runner: Runner) -> None:
         if stages:
-            async with machine.calibrating(files) as calibrate:
+            async with machine_speed.calibrating(files) as calibrate:
                 await MatrixRun(runner, stages, options["seconds"], calibrate).run()
         elif "overview" in plan.groups:
-            async with machine.calibrating(files) as calibrate:
+            async with machine_speed.calibrating(files) as calibrate:
                 await calibrate()
         await measure_figures(runner, plan.systems, plan.groups, options["repetitions"])
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
-from dkv_harness.bench import machine, traffic
+from dkv_harness.bench import process_usage, traffic
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.matrix import BUSY, KEYS
 from dkv_harness.bench.run import measure as measure_load
@@ -108,7 +108,7 @@ async def _block(contender: Contender, rng: random.Random) -> Mapping[str, tuple
 
 def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
     """Return the bytes that all nodes have written to disk so far, and those sent by each socket between nodes."""
-    written = sum(map(machine.written_bytes, contender.pids().values()))
+    written = sum(map(process_usage.written_bytes, contender.pids().values()))
     sent: dict[Socket, int] = {}
     for entry in {tuple(contender.system.facts(name)["entry"]) for name in contender.system.nodes}:
         sent |= sockets(contender.peer_ports(), entry)
@@ -161,8 +161,8 @@ async def _key_cost(runner: Runner, contender: Contender, keys: int, number: int
 
 def _used(contender: Contender) -> tuple[int, int]:
     """Return the resident memory and the disk usage of all nodes together, in bytes."""
-    memory = sum(map(machine.memory_bytes, contender.pids().values()))
-    return memory, machine.disk_bytes(map(contender.system.run_dir.data, contender.system.nodes))
+    memory = sum(map(process_usage.memory_bytes, contender.pids().values()))
+    return memory, process_usage.disk_bytes(map(contender.system.run_dir.data, contender.system.nodes))
 
 
 async def _restart(contender: Contender, last_key: str) -> float:

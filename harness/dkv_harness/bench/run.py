@@ -21,10 +21,10 @@ from functools import partial
 
 import msgspec
 
-from dkv_harness.bench import fairness, machine, matrix, traffic
+from dkv_harness.bench import fairness, matrix, process_usage, traffic
 from dkv_harness.bench.contenders import Contender, Leader, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
-from dkv_harness.bench.machine import Cores
+from dkv_harness.bench.process_usage import Cores
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import HarnessError
 from dkv_harness.results.measurements import Cell, Loop, Sample
@@ -64,11 +64,11 @@ async def measure(
     connections = connections or cell.connections
     pids = contender.pids()
     load_average = os.getloadavg()[0]
-    before = await asyncio.to_thread(machine.cpu_s, pids)
+    before = await asyncio.to_thread(process_usage.cpu_s, pids)
     counted = await contender.load(cell, load, contender.targets(cell, leader), duration_s, connections)
-    after = await asyncio.to_thread(machine.cpu_s, pids)
+    after = await asyncio.to_thread(process_usage.cpu_s, pids)
     counted = msgspec.structs.replace(counted, completed=round(counted.completed * load.counted_share))
-    return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average, connections)
+    return BlockResult(counted, process_usage.cores(before, after, counted.duration_s), load_average, connections)
 
 
 async def _measure_beside(

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
-from dkv_harness.bench.machine import PAUSES, StallDetector
 from dkv_harness.bench.progress import Progress
+from dkv_harness.bench.stall_detector import PAUSES, StallDetector
 from dkv_harness.errors import HarnessError
 from dkv_harness.results.measurements import Figure, Sample
 from dkv_harness.results.recording import RunFiles

@@ -17,7 +17,15 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
-from dkv_harness.bench import build_comparison, closed_loop, fairness, machine, matrix, run, traffic
+from dkv_harness.bench import (
+    build_comparison,
+    closed_loop,
+    fairness,
+    matrix,
+    process_usage,
+    run,
+    traffic,
+)
 from dkv_harness.bench.contenders import Leader
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import HttpContender
@@ -169,7 +177,7 @@ class SlicedRun:
             total = totals[build]
             if total.failed > kept.failed:
                 runner.remark(f"{run.described(build, cell, number)}: {total.failed:,} requests failed")
-            used = machine.cores(before[build].cpu_s, after[build].cpu_s, total.duration_s)
+            used = process_usage.cores(before[build].cpu_s, after[build].cpu_s, total.duration_s)
             served = after[build].served_since(before[build])
             if served is not None:
                 served -= total.replies - kept.replies
@@ -202,7 +210,7 @@ class _Reading:
     async def of(cls, cluster: HttpContender, cell: Cell) -> _Reading:
         leader = await cluster.wait_settled(at_once=True)
         targets = cluster.targets(cell, leader)
-        cpu_s = await asyncio.to_thread(machine.cpu_s, cluster.pids())
+        cpu_s = await asyncio.to_thread(process_usage.cpu_s, cluster.pids())
         return cls(leader, targets, await cluster.served(targets), cpu_s)
 
     def served_since(self, before: _Reading) -> int | None:

@@ -26,7 +26,7 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine_speed
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.results import causes, changes, disturbances, record, stalls_by_name, statistics, whole_runs, wording
@@ -810,7 +810,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         )
     yield from _of_run("A", a)
     yield from _of_run("B", b)
-    speeds = machine.bare_rate(a), machine.bare_rate(b)
+    speeds = machine_speed.bare_rate(a), machine_speed.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
         yield f"Machine baseline: a bare HTTP server had {times} × as much throughput in B as in A."

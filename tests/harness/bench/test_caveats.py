@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine_speed
 from dkv_harness.bench.caveats import caveats
 from dkv_harness.results.measurements import Loop, Sample
 from dkv_harness.results.recording import Recording
@@ -78,7 +78,9 @@ def test_pauses_are_told_in_one_sentence() -> None:
 
 
 def test_the_machines_speed_is_told_over_all_parts() -> None:
-    (_, found, _) = told(*rounds(), **{machine.FIELD: [7_550]}, continued=[{machine.FIELD: [15_100, 3_020]}])
+    (_, found, _) = told(
+        *rounds(), **{machine_speed.MANIFEST_KEY: [7_550]}, continued=[{machine_speed.MANIFEST_KEY: [15_100, 3_020]}]
+    )
     assert found == "Machine baseline: a bare HTTP server answered 7,550/s (3,020–15,100)."
 
 

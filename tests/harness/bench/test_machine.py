@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine_speed, process_usage, stall_detector
 from dkv_harness.bench.contenders import Unmeasurable
 from dkv_harness.bench.progress import LineProgress
 from dkv_harness.bench.runner import ATTEMPTS, Runner
@@ -24,10 +24,10 @@ from dkv_harness.results.recording import MANIFEST, RunFiles
 @pytest.mark.asyncio
 async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
     files = RunFiles(tmp_path, {"seed": 1})
-    async with machine.calibrating(files) as measure:
+    async with machine_speed.calibrating(files) as measure:
         for count in (1, 2):
             await measure()
-            rates = json.loads((tmp_path / MANIFEST).read_bytes())[machine.FIELD]
+            rates = json.loads((tmp_path / MANIFEST).read_bytes())[machine_speed.MANIFEST_KEY]
             assert len(rates) == count
             assert min(rates) > 0
 
@@ -37,9 +37,9 @@ async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
 
 def test_a_flush_that_takes_long_is_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed = threading.Event()
-    monkeypatch.setattr(machine, "EVERY_S", 0.001)
+    monkeypatch.setattr(stall_detector, "FLUSH_PERIOD_S", 0.001)
     monkeypatch.setattr("dkv.runtime.linux.sync_data", lambda _: flushed.wait(10.0))
-    with machine.StallDetector(tmp_path) as found:
+    with stall_detector.StallDetector(tmp_path) as found:
         while found.longest_s < 0.05:
             time.sleep(0.001)
     flushed.set()
@@ -89,7 +89,7 @@ async def test_what_met_a_pause_is_done_again(
 ) -> None:
     pausing(monkeypatch, 61.0, 30.0)
     assert await runner.retry_after_stalls("a block", blocks("slow", HarnessError("no end"), "quick")) == "quick"
-    assert json.loads((runner.files.path / MANIFEST).read_bytes())[machine.PAUSES] == [61.0, 30.0]
+    assert json.loads((runner.files.path / MANIFEST).read_bytes())[stall_detector.PAUSES] == [61.0, 30.0]
     assert capsys.readouterr().out.splitlines() == [
         f"a block: the machine stalled for {seconds:.1f} s, so the measurement is repeated" for seconds in (61, 30)
     ]
@@ -154,28 +154,28 @@ async def test_a_start_that_met_a_pause_is_made_anew_beside_what_it_left(
 
 def test_a_busy_process_uses_its_time() -> None:
     pids = {"n1": os.getpid(), "n2": 2**22 + 1}
-    before = machine.cpu_s(pids)
+    before = process_usage.cpu_s(pids)
     until = time.process_time() + 0.1
     while time.process_time() < until:
         pass
-    after = machine.cpu_s(pids)
-    used = machine.cores(before, after, 0.1)
+    after = process_usage.cpu_s(pids)
+    used = process_usage.cores(before, after, 0.1)
     assert used.servers >= 0.8, "counted in ticks of 10 ms"
     assert used.busiest == used.servers, "who is gone uses nothing"
 
 
 def test_memory_and_disk_are_there(tmp_path: Path) -> None:
-    assert machine.memory_bytes(os.getpid()) > 1 << 20
+    assert process_usage.memory_bytes(os.getpid()) > 1 << 20
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "file").write_bytes(os.urandom(1 << 20))
     with (tmp_path / "sparse").open("wb") as file:
         file.truncate(1 << 30)
-    assert 1 << 20 <= machine.disk_bytes([tmp_path]) < 1 << 22, "what is only reserved does not count"
-    assert machine.written_bytes(os.getpid()) >= 0
+    assert 1 << 20 <= process_usage.disk_bytes([tmp_path]) < 1 << 22, "what is only reserved does not count"
+    assert process_usage.written_bytes(os.getpid()) >= 0
 
 
 def test_a_file_that_is_deleted_while_the_disk_is_measured_does_not_count(tmp_path, monkeypatch):
     (tmp_path / "kept").write_bytes(b"x" * 8192)
-    kept_bytes = machine.disk_bytes([tmp_path])
-    monkeypatch.setattr(machine.os, "walk", lambda path: [(path, [], ["deleted", "kept"])])
-    assert machine.disk_bytes([tmp_path]) == kept_bytes > 0
+    kept_bytes = process_usage.disk_bytes([tmp_path])
+    monkeypatch.setattr(process_usage.os, "walk", lambda path: [(path, [], ["deleted", "kept"])])
+    assert process_usage.disk_bytes([tmp_path]) == kept_bytes > 0

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from dkv_harness.bench import machine
+from dkv_harness.bench import machine_speed
 from dkv_harness.compare import comparison
 from dkv_harness.compare.comparison import Change, Comparison, compare, text
 from dkv_harness.results.changes import Thresholds
@@ -179,7 +179,11 @@ def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
 
 
 def test_the_machines_own_change_is_told() -> None:
-    slower = compare(run("a", **{machine.FIELD: [9_000.0]}), run("b", **{machine.FIELD: [6_000.0]}), Random(1))
+    slower = compare(
+        run("a", **{machine_speed.MANIFEST_KEY: [9_000.0]}),
+        run("b", **{machine_speed.MANIFEST_KEY: [6_000.0]}),
+        Random(1),
+    )
     assert "a bare HTTP server had 0.667 × as much throughput in B as in A" in "\n".join(slower.warnings)
     assert "bare HTTP" not in "\n".join(against(BASE).warnings)
 

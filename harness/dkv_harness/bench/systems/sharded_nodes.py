@@ -16,7 +16,7 @@ from typing import Any
 
 from dkv.client import Client, DkvError
 from dkv.slots import HOME, SLOTS
-from dkv_harness.bench import machine
+from dkv_harness.bench import process_usage
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.cluster.supervision import control
@@ -141,7 +141,7 @@ class ShardedNodes(DkvNodes):
     def cpu_s(self) -> dict[str, float]:
         """Return each node's CPU time. Child processes are ignored: finding them would delay the load by some ms."""
         try:
-            return {name: machine.own_cpu_s(pid) for name, pid in self.pids().items()}
+            return {name: process_usage.own_cpu_s(pid) for name, pid in self.pids().items()}
         except OSError as error:
             raise HarnessError(f"a node of {self.name} has exited; its log is in {self.system.run_dir.path}") from error
 
