@@ -7,7 +7,8 @@ from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.results.causes import Concentration, Fault, Limiter, NodeProfile, Profile, SlowRequests, diagnose
+from dkv_harness.results.causes import Concentration, Fault, Limiter, NodeProfile, Profile, SlowRequests
+from dkv_harness.results.diagnosis.order import diagnose
 
 IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
 STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}

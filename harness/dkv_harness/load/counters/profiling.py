@@ -10,8 +10,8 @@ from dkv_harness.load.counters.bottleneck import Cores
 from dkv_harness.load.counters.requirement import Term
 from dkv_harness.load.counters.resources import Quantity, Reading, Resources, at_most_all
 from dkv_harness.load.counters.window import Window
-from dkv_harness.results import causes
 from dkv_harness.results.causes import Concentration, Diagnosis, NodeProfile, Profile
+from dkv_harness.results.diagnosis.order import diagnose
 from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
@@ -75,10 +75,10 @@ def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level:
     """Name the cause of a window's slow requests. ``level`` is that of the reads."""
     focus = slow_requests.focus_of(window, terms)
     if focus is None:
-        return causes.diagnose(profile, None, mean_ms=None)
+        return diagnose(profile, None, mean_ms=None)
     slow = slow_requests.describe(focus, window, level, evidence.names)
     if found := slow_requests.event_of(focus, evidence.requests(), evidence.events):
         event, share = found
         during = Profile(nodes=evidence.resources.of_nodes(event.from_s, event.to_s or window.ended_s))
         slow = replace(slow, node=None, event=Concentration(event.title, share, event.nodes, during))
-    return causes.diagnose(profile, slow, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)
+    return diagnose(profile, slow, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)
