@@ -24,7 +24,9 @@ def render(history: History) -> str:
         f'<div class="dkv"><h2>Runs</h2>{tests}</div>',
     ]
     if found := history.last.comparison:
-        rows = pages.grid([comparison.HEAD, *map(comparison.texts, found.rows)])
+        lines = [comparison.HEAD, *map(comparison.texts, found.rows)]
+        # The verdict is first, since a long description scrolls the last columns out of view.
+        rows = pages.grid([(verdict, what, a, b, ratio) for what, _, a, b, ratio, _, verdict in lines])
         notes = pages.paragraphs([f"A is {found.a.name}, and B is {found.b.name}.", *found.warnings])
         parts.append(f'<div class="dkv"><h2>The last run beside its baseline</h2>{rows}{notes}</div>')
     manifest = history.last.run.manifest if history.last.run else {}

@@ -21,7 +21,7 @@ ACCEPTED = "accepted"
 """The name of the file with which a user makes a test the new level."""
 TICKS_MAX = 10
 """The most labels that fit below a chart."""
-HOLLOW = "A hollow marker is a test that does not count for the later ones"
+HOLLOW = "Tests with a hollow marker, and regressions, do not count for the later ones"
 REGRESSION_STYLE = wording.Style("regression", wording.style(wording.OURS).light, wording.style(wording.OURS).dark, "X")
 LINE_STYLES = tuple(style for style in wording.SERIES_STYLES if style.light != REGRESSION_STYLE.light)
 
@@ -181,7 +181,7 @@ def _chart(stem: str, title: str, unit: str, tests: dict[int, Entry], quantities
         values = {number: value for number, entry in tests.items() if (value := quantity(entry)) is not None}
         endless |= {number for number, value in values.items() if math.isinf(value)}
         points = [
-            Point(number, spread([value]), is_doubtful=not tests[number].status.counts)
+            Point(number, spread([value]), is_doubtful=_is_hollow(tests[number].status))
             for number, value in values.items()
             if math.isfinite(value)
         ]
@@ -192,6 +192,11 @@ def _chart(stem: str, title: str, unit: str, tests: dict[int, Entry], quantities
     finding = f"An endless stall is not drawn: run {', '.join(map(str, sorted(endless)))}" if endless else HOLLOW
     ticks = tuple((number, _tick(number, tests[number])) for number in _labelled([*tests]))
     return Curves(stem, title, finding, "run, date and version", unit, ticks, tuple(lines), log_x=False)
+
+
+def _is_hollow(status: Status) -> bool:
+    """A regression does not count either, but it has a marker of its own."""
+    return not status.counts and status is not Status.REGRESSION
 
 
 def _labelled(numbers: Sequence[int]) -> Sequence[int]:
