@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
-"""The limit of an entry's payload: a batch of at most 2 MiB or one command of about 1 MiB."""
+"""The limit of an entry's payload. A batch or a command has at most 2 MiB, and a step of sharding may be larger."""
 
 JOURNAL_BYTES = 2 * 1024 * 1024
 """The journal's default and largest size: room for 256 small commits, so that less than one commit in a hundred has to

@@ -231,9 +231,9 @@ class Metrics:
         self.fsync_duration = Distribution()
         self.eventloop_lag = Distribution()
         self.refused_connections = 0
+        """The number of refused client connections. The code that refuses one increments it."""
         self.refusing_until = float("-inf")
         """Until this time on the node's clock, the last refused connection is a trouble."""
-        """The number of refused client connections. The code that refuses one increments it."""
         self.connection_errors = ConnectionErrors()
         self.queue = QueueMeter()
         self.anonymous_requests = 0

@@ -113,7 +113,7 @@ def unusual(cell: Cell) -> list[str]:
     """List how a cell differs from USUAL: an open loop's rate, ``64 KiB``, ``5 nodes``, ``1M keys``."""
     parts = [f"{cell.offered_per_s:,}/s offered"] if cell.loop is Loop.OPEN else []
     parts += [size(cell.value_bytes)] if cell.keys and cell.value_bytes != USUAL.value_bytes else []
-    parts += [f"{cell.nodes} nodes"] if cell.nodes != USUAL.nodes else []
+    parts += [f"{cell.nodes} nodes"] if cell.nodes not in (0, USUAL.nodes) else []
     return parts + ([f"{short(cell.keys)} keys"] if cell.keys not in (0, USUAL.keys) else [])
 
 
