@@ -1,4 +1,7 @@
-"""``python -m dkv`` and the command ``dkv``. What stands before the import of ``main`` must hold during the imports."""
+"""The entry point of ``python -m dkv`` and of the command ``dkv``.
+
+The statements before the import of ``main`` make settings that must already be in effect during the imports.
+"""
 
 import gc
 import sys

@@ -1,6 +1,7 @@
-"""The step of a wheel's build that compiles the hot modules with mypyc. ``pyproject.toml`` lists them.
+"""The step of a wheel's build that compiles the performance-critical modules with mypyc.
 
-It works on a copy, so a checkout never holds a compiled module that would hide a change of its source.
+``pyproject.toml`` lists these modules. The step works on a copy, so a checkout never holds a compiled module that would
+hide a change of its source.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ installed.
 """
 
 RUNTIME_FOLDER: Final = "runtime"
-"""The folder with our corrected file of mypyc's C runtime. The compiler searches it before mypyc's own folder."""
+"""The folder for dkv's patched copy of one file of mypyc's C runtime. It is searched before mypyc's own folder."""
 
 DEPRECATED_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
 CORRECTED_THROW: Final = "PyObject_CallOneArg(_m, value)"

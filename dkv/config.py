@@ -68,7 +68,10 @@ SECONDS_MAX = 100.0 * 365 * 86_400
 """The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
 
 SHUTDOWN_DELAY_S_MAX: Final = 600
-"""Longer than load balancers take to notice a failed check. A greater number is probably meant as milliseconds."""
+"""The longest ``shutdown_delay``, which exceeds the time that load balancers take to notice a failed check.
+
+A greater number was probably meant as milliseconds.
+"""
 
 BASE_DELAY_S_MAX: Final = 1
 """The longest ``link_delay`` and ``flush_delay``. With more, no election would end within the default timeout."""
@@ -77,7 +80,7 @@ COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
 APPEND_BYTES_MAX = 5 * 1024 * 1024
-"""The greatest ``append_bytes``: an overshooting append must fit a 9 MiB frame."""
+"""The greatest ``append_bytes``. An append may exceed that setting, and must still fit into a frame of 9 MiB."""
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
@@ -234,8 +237,10 @@ def _path(where: str, value: Any) -> Path:
 
 
 def _path_text(where: str, value: Any) -> str:
-    """Return a path's text, stripped of white space such as the Windows line end that a script leaves in a variable. A
-    path that exists under the unstripped name is kept as it is, because it may hold a node's data.
+    """Return a path's text without surrounding white space, such as a Windows line end that a script leaves in a
+    variable.
+
+    A path that exists under the unstripped name is kept as it is, because it may hold a node's data.
     """
     if not isinstance(value, str | Path) or "\0" in str(value):
         raise StartupError(f"{where} {quoted(value)}: expected a path.")
@@ -290,7 +295,7 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
 
 
 def _number(where: str, value: Any, *, whole: bool) -> float:
-    """Parse a number or its text. ``whole``: it must be an integer (bytes or entries), unlike seconds or shares."""
+    """Parse a number or its text. With ``whole``, it must be an integer, as counts of bytes or entries must be."""
     is_time = where.endswith("_s") and not where.endswith("_per_s")
     try:
         number = value if isinstance(value, int) else seconds_in(str(value)) if is_time else float(value)

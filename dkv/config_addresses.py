@@ -10,7 +10,7 @@ from dkv.notation import quoted
 from dkv.protocol.addresses import Address, is_name, is_wildcard, parse_address
 
 HOST_NAME = re.compile(r"[\w.-]*[^\W\d][\w.-]*")
-"""A host name needs a character besides digits, dots and hyphens, or it is probably a mistyped IP address."""
+"""Matches a host name. A name of only digits, dots and hyphens is rejected, as it is probably a mistyped IP address."""
 
 
 def address_setting(where: str, value: Any) -> Address:
@@ -35,7 +35,9 @@ def rpc_address(where: str, value: Any) -> Address:
 
 
 def advertised_address(where: str, value: Any) -> Address:
-    """Parse ``HOST:PORT`` or a host alone. A lone IPv6 address needs no brackets, as Kubernetes adds none."""
+    """Parse ``HOST:PORT``, or a host alone. An IPv6 address without a port needs no brackets, since Kubernetes adds
+    none.
+    """
     text = str(value).strip()
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     address = address_setting(where, text if ":" in host and is_name(host) else str(Address(host, 0)))

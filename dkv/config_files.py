@@ -101,7 +101,9 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def typography_hint(text: str) -> str:
-    """Return a sentence that points to a typographic quote or space, which is hard to see, or "" if there is none."""
+    """Return a hint that points to a typographic quote or space in ``text``, which is hard to see, or "" if there is
+    none.
+    """
     for number, line in enumerate(text.splitlines(), 1):
         if found := re.search("[\u00a0\u2018\u2019\u201c\u201d\u201e]", line.partition("#")[0]):
             return f" Line {number} has U+{ord(found[0]):04X}: only plain spaces and straight quotes will do."

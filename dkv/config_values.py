@@ -37,20 +37,29 @@ RAFT_DEFAULT = Address("127.0.0.1", 50000)
 
 
 STABILIZATION_S: Final = {"local": 0.3, "lan": 2.0, "wan": 10.0}
-"""The default ``stabilization_s`` by profile: about two probes, to notice flapping (locally the links show it)."""
+"""The default ``stabilization_s`` for each gossip profile: how long a node must be alive before it gets a vote.
+
+It covers about two gossip probes, so that a flapping node is noticed. With the local profile, the Raft links show
+flapping.
+"""
 REMOVE_FAILED_AFTER_S: Final = 86_400.0
-"""A day, which is longer than repairs and reboots take. Removal within seconds would break a partitioned cluster."""
+"""The default time after which a failed node is removed: a day, which is longer than repairs and reboots take.
+
+Removal within seconds would break a partitioned cluster.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AutopilotOptions:
     """The delays after which the leader's autopilot gives a node a vote, and removes or replaces a failed node.
 
-    ``stabilization_s``: how long a node must be alive without a break to get a vote. None: by gossip profile.
-    ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
-    ``replace_failed_after_s``: the same, until its replicas are rebuilt elsewhere. None: 5 minutes (local: 30 s).
-    ``remove_surplus_after_s``: the same, until it loses its vote while there are more voters than ``cluster_size``.
-    None: a minute (local: 10 s).
+    - ``stabilization_s``: how long a node must be alive without a break to get a vote. None selects the default of the
+      gossip profile.
+    - ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
+    - ``replace_failed_after_s``: how long a node must be silent until its replicas are rebuilt on other nodes. None
+      means 5 minutes, or 30 s with the local profile.
+    - ``remove_surplus_after_s``: how long a node must be silent to lose its vote while there are more voters than
+      ``cluster_size``. None means a minute, or 10 s with the local profile.
     """
 
     stabilization_s: float | None = None
@@ -72,7 +81,9 @@ class IntegrityOptions:
     scrub_interval_s: float = 3600.0
     """The pause between two scrubs (passes that reread and verify all files). Disks take months to go bad."""
     scrub_bytes_per_s: int = 4 * 1024 * 1024
-    """The scrub's reading rate: a few per cent of the slowest disk, and a gigabyte in four minutes."""
+    """The rate at which files are reread for verification: a few per cent of the slowest disk, or 1 GB in
+    four minutes.
+    """
     compare_interval_s: float = 30.0
     """The pause between two comparisons of state hashes with the other members. Each costs one request per member."""
 
@@ -110,12 +121,21 @@ class Config:
     advertise_rest: Address | None = None
     advertise_gossip: Address | None = None
     advertise_raft: Address | None = None
-    """The three advertised addresses. None: the host ``advertise`` if that is set, or else the listening address."""
+    """The advertised REST, gossip and Raft addresses.
+
+    For None, the host ``advertise`` is used if that is set, and otherwise the listening address.
+    """
     join: tuple[Address, ...] = ()
     initial_members: tuple[str, ...] = ()
-    """The first of these nodes founds the cluster, once all of them run and none belongs to a cluster."""
+    """The nodes of a new cluster. The first one creates the cluster, once all of them run and none belongs to a
+    cluster.
+    """
     cluster_size: int | None = None
-    """The intended number of voters. The autopilot soon removes failed voters beyond it, and none below it."""
+    """The intended number of voters.
+
+    The autopilot soon removes failed voters while there are more voters than this. It removes no failed voter if that
+    would leave fewer.
+    """
     gossip_key: Path | None = None
     gossip_keyring: Keyring | None = None
     gossip_profile: str = "lan"
@@ -128,16 +148,18 @@ class Config:
     secret: bytes | None = field(default=None, repr=False)
     on_follower: str = "redirect"
     shutdown_delay: float = 0.0
-    """For how many seconds a node that is to stop or leave fails ``/readyz``, and still serves."""
+    """For how many seconds a node keeps serving, while failing ``/readyz``, before it stops or leaves."""
     connections_max: int = CONNECTIONS_MAX
     on_damage: str = "mend"
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
     """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
     on_cut_link: str = "transfer"
-    """The same for a leader that cannot reach a running node."""
+    """What a leader that cannot reach a running node does: "transfer" its leadership, or "stay"."""
     value_bytes_max: int | None = None
-    """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
+    """The cluster-wide size limit of a value. This setting can only raise the cluster's limit. None leaves it
+    unchanged.
+    """
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
@@ -145,7 +167,9 @@ class Config:
     ``default_host_names`` applies.
     """
     trusted_proxies: tuple[str, ...] = ()
-    """The networks of the load balancers whose ``X-Forwarded-For`` is logged."""
+    """The networks of the load balancers whose ``X-Forwarded-For`` header is trusted, and used for the client's address
+    in the log.
+    """
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -176,12 +200,19 @@ class Config:
 
     @property
     def replace_failed_after_s(self) -> float:
-        """The configured delay, or its default. On real hosts that outlasts a reboot, so a reboot copies no data."""
+        """How long a node must be silent until its replicas are rebuilt elsewhere: as configured, or else the default.
+
+        The default for real hosts is longer than a reboot, so a reboot causes no copying of data.
+        """
         return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
 
     @property
     def remove_surplus_after_s(self) -> float:
-        """The configured delay, or its default, which outlasts the restart of a process."""
+        """How long a voter beyond ``cluster_size`` must be silent until it is removed: as configured, or else the
+        default.
+
+        The default is longer than the restart of a process.
+        """
         return self.autopilot.remove_surplus_after_s or (10.0 if self.gossip_profile == "local" else 60.0)
 
     @property
@@ -205,14 +236,16 @@ class Config:
 
     @property
     def host_names(self) -> tuple[str, ...]:
-        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host. Empty without the former."""
+        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host. Empty if ``allowed_hosts`` is
+        not set.
+        """
         return (*self.allowed_hosts, self._advertised_host) if self.allowed_hosts else ()
 
     def default_host_names(self, machine: str) -> tuple[str, ...]:
-        """Return the names allowed in ``Host`` without ``allowed_hosts``, or none to allow all.
+        """Return the names allowed in ``Host`` if ``allowed_hosts`` is not set. An empty result allows all names.
 
-        They are limited if only the loopback address protects the keys, because a browser on the ``machine`` reaches
-        that address for any web page.
+        The names are restricted only if the node's sole protection is that it listens on a loopback address. Any web
+        page can reach that address through a browser on the same ``machine``.
         """
         if self.requires_tokens or self.is_behind_proxy or not is_loopback(self.rest.host):
             return ()
@@ -234,9 +267,10 @@ class Config:
 
     @property
     def needs_https(self) -> bool:
-        """Whether ``plain_http`` is "refuse" unless it is given, so that a client that forgets TLS fails at once.
+        """Whether ``plain_http`` defaults to "refuse", so that a client that forgets TLS fails at once.
 
-        That does not hold while a running cluster is being secured, since its clients and peers still lack TLS.
+        That is the case for a node that has a certificate, requires tokens, and is not behind a proxy. It is not the
+        case while TLS is being introduced in a running cluster, since its clients and peers still lack TLS.
         """
         is_migrating = self.plain_peers == "allow"
         return self.tls_cert is not None and self.requires_tokens and not is_migrating and not self.is_behind_proxy
@@ -266,7 +300,8 @@ class Config:
             raise StartupError(f"--plain-http refuse requires a certificate: {', '.join(tls)}.")
 
     def validate_founding(self) -> None:
-        """Raise ``StartupError`` if anyone could get around the tokens of a new cluster, through the peers' ports.
+        """Raise ``StartupError`` if a new cluster requires tokens, but its unprotected peer ports would allow bypassing
+        them.
 
         An existing cluster only gets a warning, because a rolling restart cannot add a secret.
         """
@@ -302,7 +337,10 @@ class Config:
         _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
 
     def remarks(self) -> list[str]:
-        """Return warnings about valid but suspicious settings. They are not corrected, since all nodes must match."""
+        """Return warnings about valid but suspicious settings.
+
+        Such settings are not corrected automatically, since they must be equal on all nodes.
+        """
         found = []
         if self.secret and self.secret.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             found.append(

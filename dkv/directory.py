@@ -5,8 +5,8 @@ Until this node has caught up, it also uses gossip and *hints*: the members that
 (``members.json``). Without those addresses it could not reach any voter to fetch the rows.
 
 Invariant: a member's address is taken from gossip if the member is alive there, else from its row, else from a hint.
-Once the rows are known to be complete, they alone decide which members exist. Until then a row may be from before the
-member's last recorded move (``dkv.cluster.moves``), so that record takes precedence over the row.
+Once the rows are known to be complete, they alone decide which members exist. Until then, a row may be older than the
+member's last recorded change of address (``dkv.cluster.moves``), so that record takes precedence over the row.
 """
 
 from __future__ import annotations
@@ -110,7 +110,9 @@ class Directory:
         self._complete = False
 
     def follow(self, members: Iterable[MemberInfo], *, complete: bool) -> None:
-        """Replace the members known from applied rows. ``complete``: this node has caught up since it started."""
+        """Set the members from the replicated member list. ``complete`` says that this node has caught up since it
+        started.
+        """
         self._rows = {member.identity: member for member in members}
         self._complete = self._complete or complete
         if complete:
@@ -119,7 +121,10 @@ class Directory:
 
     @property
     def is_complete(self) -> bool:
-        """Whether this node has caught up since it started, so that its rows are at least as new as its files."""
+        """Whether this node has caught up with the log since it started.
+
+        Its replicated member list is then at least as new as the members that it has saved in local files.
+        """
         return self._complete
 
     def hear(self, alive: Iterable[MemberInfo]) -> bool:

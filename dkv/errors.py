@@ -47,15 +47,17 @@ class DkvError(Exception):
     fields: ClassVar[Mapping[str, Any]] = {}
     """The names and types of the ``details`` that this error may have."""
     is_final: ClassVar[bool] = False
-    """Whether this is the result of applying a command. The cluster keeps such a result under the command's
-    idempotency id and gives it to every attempt, so it ends the doubt about earlier attempts.
+    """Whether this error is the result of applying a command, and so is the command's definite outcome.
+
+    The cluster keeps such a result under the command's idempotency id, and returns it to every attempt. So it also
+    settles the outcome of earlier attempts.
     """
     is_of_change: ClassVar[bool] = False
-    """Whether an election, a handover or a restart causes this, so that another node soon does better."""
+    """Whether this error is caused by an election, a handover or a restart, so that another node will soon succeed."""
     request_id: str | None = None
-    """Set by clients only: finds the request in the log of the node that has answered."""
+    """The id by which the request can be found in the log of the node that answered. Set only by clients."""
     floor: int | None = None
-    """Set by nodes only, if a mark has expired: the reply is to have a ``mark`` above this one."""
+    """For ``MarkExpired``, the value that the new ``mark`` in the reply must exceed. Set only by nodes."""
 
     def __init__(
         self,
@@ -87,7 +89,7 @@ class InternalError(DkvError):
 
 
 class BadRequest(DkvError):
-    """The request cannot be understood; sending it again as it is will fail again."""
+    """The request is invalid. Sending it again unchanged will fail again."""
 
     code = "BAD_REQUEST"
     status = 400
@@ -109,7 +111,7 @@ class Unauthorized(DkvError):
 
 
 class Forbidden(DkvError):
-    """The token is known, and does not allow this."""
+    """The access token is valid, but does not allow this request."""
 
     code = "FORBIDDEN"
     status = 403
@@ -131,9 +133,10 @@ class WrongCluster(DkvError):
 
 
 class ClusterReplaced(WrongCluster, BadRequest):
-    """Another cluster now answers at the address of the watched one. Raised by watches only.
+    """A different cluster now answers at the watched cluster's address. Raised by watches only.
 
-    Nodes refuse such a watch with the error of either base class, so a handler for either catches this too.
+    Nodes refuse such a watch with ``WrongCluster`` or ``BadRequest``. This class derives from both, so a handler for
+    either catches it.
     """
 
     retryable = False
@@ -147,7 +150,7 @@ class RouteNotFound(DkvError):
 
 
 class KeyNotFound(DkvError):
-    """The key has no value. Not a failure of the store."""
+    """The key does not exist. This is a normal answer, not a failure of the store."""
 
     code = "KEY_NOT_FOUND"
     status = 404
@@ -206,7 +209,7 @@ class OutOfRange(DkvError):
 
 
 class WaitTimeout(DkvError):
-    """The key did not come to the awaited state in time. Not a failure of the store."""
+    """The key did not reach the awaited state in time. This is a normal answer, not a failure of the store."""
 
     code = "WAIT_TIMEOUT"
     status = 409
@@ -238,7 +241,9 @@ class MembershipRefused(DkvError):
 
 
 class Compacted(DkvError):
-    """What a watch or scan token refers to is no longer kept: the changes since then, or the scan's snapshot."""
+    """The node no longer has the data that a token refers to: the changes since a watch's token, or a scan's
+    snapshot.
+    """
 
     code = "COMPACTED"
     status = 410
@@ -246,8 +251,9 @@ class Compacted(DkvError):
 
 
 class MarkExpired(DkvError):
-    """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and whether an
-    earlier one was is unknown. The Python clients raise ``UnknownOutcome`` for it."""
+    """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and it is unknown
+    whether an earlier attempt was. The Python clients raise ``UnknownOutcome`` instead of this error.
+    """
 
     code = "MARK_EXPIRED"
     status = 410
@@ -256,8 +262,9 @@ class MarkExpired(DkvError):
 
 
 class AnswerLost(DkvError):
-    """A get of a repeated batch read a value that has changed since, so its first answer cannot be given again. The
-    batch's writes took effect once."""
+    """A batch was retried, and a value that one of its gets read the first time has changed since, so the original
+    answer cannot be returned. The batch's writes took effect exactly once.
+    """
 
     code = "ANSWER_LOST"
     status = 410
@@ -266,7 +273,7 @@ class AnswerLost(DkvError):
 
 
 class PreconditionFailed(DkvError):
-    """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
+    """The key does not satisfy the condition in an ``If-Match`` or ``If-None-Match`` header."""
 
     code = "PRECONDITION_FAILED"
     status = 412
@@ -289,7 +296,7 @@ class IdReused(DkvError):
 
 
 class Busy(DkvError):
-    """This node's queue is full; another node, or this one a little later, may serve."""
+    """This node's queue is full. The request may succeed at another node, or at this node a little later."""
 
     code = "BUSY"
     status = 429
@@ -298,7 +305,7 @@ class Busy(DkvError):
 
 
 class NotLeader(DkvError):
-    """Writes go to the leader; ``leader`` says where it is."""
+    """This node is not the leader, and the request must go to the leader. ``leader`` says where that is."""
 
     code = "NOT_LEADER"
     status = 307
@@ -318,7 +325,7 @@ class HistoryElsewhere(DkvError):
 
 
 class Unimplemented(DkvError):
-    """The request uses a part of HTTP that dkv does not speak."""
+    """The request uses a feature of HTTP that dkv does not support."""
 
     code = "NOT_IMPLEMENTED"
     status = 501
@@ -349,7 +356,9 @@ class SlotMoved(DkvError):
 
 
 class Misdirected(DkvError):
-    """A pipelined request cannot be served at once by the group that it names. Send it on its own connection."""
+    """A pipelined request cannot be served at once by the Raft group that it names. Send it on a separate
+    connection.
+    """
 
     code = "MISDIRECTED"
     status = 421
@@ -357,7 +366,7 @@ class Misdirected(DkvError):
 
 
 class ShuttingDown(DkvError):
-    """This node is about to stop; another one serves."""
+    """This node is about to stop. Send the request to another node."""
 
     code = "SHUTTING_DOWN"
     status = 503
@@ -366,7 +375,9 @@ class ShuttingDown(DkvError):
 
 
 class NotReady(DkvError):
-    """``/readyz`` only: this node is alive but does not serve."""
+    """This node is running, but cannot serve the request at the moment. ``/readyz`` also returns this error if one of
+    its checks fails.
+    """
 
     code = "NOT_READY"
     status = 503
@@ -386,7 +397,7 @@ class LeadershipLost(DkvError):
 
 
 class Timeout(DkvError):
-    """The deadline passed first."""
+    """The deadline passed before the operation had finished."""
 
     code = "TIMEOUT"
     status = 504
@@ -395,7 +406,9 @@ class Timeout(DkvError):
 
 
 class NoSpace(DkvError):
-    """The node's disk or the store's memory is full: reads go on, writes are refused until there is room."""
+    """The node's disk or the store's memory is full. Reads are still served, and writes are refused until there is free
+    space.
+    """
 
     code = "NO_SPACE"
     status = 507
@@ -412,7 +425,7 @@ class UnknownOutcome(DkvError):
 
 
 class Unreachable(DkvError):
-    """Raised by clients only: no node took the request, so nothing was sent."""
+    """Raised by clients only: no node could be reached to accept the request, so nothing was sent."""
 
     code = "UNREACHABLE"
     status = 0
@@ -507,7 +520,9 @@ class VerbExit(ExitCode):
 
 
 class VerdictExit(ExitCode):
-    """The exit codes of commands that judge a system. Invariant: 1, and only 1, means that the system is wrong."""
+    """The exit codes of commands that check a system's correctness. Invariant: 1, and only 1, means that the system is
+    wrong.
+    """
 
     VALID = 0, "valid"
     INVALID = 1, "invalid"
@@ -583,7 +598,7 @@ EXIT_CODES: Mapping[str, type[ExitCode]] = {
     "dkv-harness measure": MeasureExit,
     "dkv-harness compare": CompareExit,
 }
-"""Command → its exit codes. ``dkv`` and ``dkv-harness`` also stand for their subcommands that are not listed."""
+"""Maps each command to its exit codes. Subcommands that are not listed use those of ``dkv`` or ``dkv-harness``."""
 
 
 def exit_codes(command: str) -> str:

@@ -1,4 +1,4 @@
-"""How times, counts and values are written, in what users type and in what they are told. Pure."""
+"""Parses and formats durations, counts and values, for user input and for messages to users. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,20 +10,27 @@ UNIT_S: Final = {"us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 
 
 TIMES_WITH_UNIT: Final = "500ms, 30s, 1m30s, 1.5h or 2d"
 TIMES: Final = f"{TIMES_WITH_UNIT}, or as a number of seconds"
-"""The forms of a time. Every refusal of a time shows one of the two, after the words "written as"."""
+"""Examples of the accepted ways to write a duration, for error messages.
+
+Every error about an invalid duration shows this text or ``TIMES_WITH_UNIT``, after the words "written as".
+"""
 
 _PART: Final = re.compile(r"([0-9.]++)([a-zµ]++)")
 _PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
 
 QUOTED_CHARS_MAX: Final = 64
-"""Enough to recognize a key or a name, while a file that was pasted by mistake does not bury the advice."""
+"""The maximum length of a value that is quoted in an error message.
+
+It is long enough to recognize a key or a name. It is short enough that a file pasted by mistake does not hide the rest
+of the message.
+"""
 
 
 def seconds_in(text: str, *, needs_unit: bool = False) -> float:
-    """Parse a time that a user typed, in a form of ``TIMES``. Other text gives NaN, which is in no range.
+    """Parse a duration such as ``500ms`` or ``1m30s`` into seconds. Invalid text gives NaN, which fails range checks.
 
-    The units of ``1m30s`` must fall, since ``30s1m`` and ``1m1m`` are slips. With ``needs_unit`` a bare number is
-    refused, for places where the user may as well mean milliseconds.
+    Units must be in descending order, because ``30s1m`` and ``1m1m`` are probably typos. With ``needs_unit`` a bare
+    number is invalid too. Use that where the user might equally mean milliseconds.
     """
     try:
         if text[-1:].isdigit() or not _PARTS.fullmatch(text.strip()):  # Each request of a client has a bare number.
@@ -46,7 +53,7 @@ def counted(how_many: int, one: str, many: str = "") -> str:
 
 
 def quoted(value: object) -> str:
-    """Show a value in an error message, with its invisible characters, and shortened. Never pass a secret."""
+    """Quote a value for an error message, escaping invisible characters and truncating it. Never pass a secret."""
     if isinstance(value, str | bytes):
         return repr(value) if len(value) <= QUOTED_CHARS_MAX else f"{value[:QUOTED_CHARS_MAX]!r}…"
     text = repr(value)

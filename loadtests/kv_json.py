@@ -18,7 +18,9 @@ class JsonUser(FastHttpUser):
     path = "/"
 
     def __init__(self, environment: Environment) -> None:
-        """Use the cluster's access token and authority, but only for its own nodes."""
+        """Use the cluster's access token and certificate authority, but only if the host is one of the
+        cluster's nodes.
+        """
         cluster = run_of(environment).cluster
         access = cluster.access
         urls = [f"{access.scheme}://{address}" for address in cluster.addresses]

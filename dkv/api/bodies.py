@@ -95,6 +95,6 @@ class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnReplies(msgspec.Struct):
-    """The part of a transaction's answer that a forwarding node reads."""
+    """The part of a transaction's reply that a forwarding node decodes."""
 
     replies: list[DetailedReply]

@@ -25,12 +25,14 @@ fewer than twice this number, half of its descriptors are reserved instead.
 """
 
 RESERVE_MAX: Final = 1024
-"""How many connections beyond the limit may each make one request that is not for data, so that a full node can be
-probed and managed. A probe is thus read before the clients that arrive with it push it out.
+"""How many connections beyond the limit are accepted as a *reserve*.
+
+Each of them may make one request that is not for data, so that a full node can still be probed and managed. The reserve
+is large enough that a probe is read before the connections that arrive with it displace it.
 """
 
 RESERVE_DESCRIPTORS_MAX: Final = 16
-"""How many of ``DESCRIPTORS_RESERVED`` those connections may use, if clients have all other descriptors."""
+"""How many of ``DESCRIPTORS_RESERVED`` the connections beyond the limit may use when no others are free."""
 
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
@@ -44,10 +46,10 @@ def descriptors_for_clients() -> int:
 
 
 class Places:
-    """Counts open connections against their limit, and watchers' connections against a separate one.
+    """Counts open connections against their limit, and watchers' connections against a separate limit.
 
-    A connection either has a place or is in the reserve. One in the reserve takes no place, so however many clients are
-    being refused, ``limit`` others are served.
+    A connection either has a *place*, which counts against the limit, or is in the *reserve* of connections beyond the
+    limit. So ``limit`` clients are served, however many others are being refused.
     """
 
     def __init__(self, connections_max: int, watchers_max: int = 0) -> None:
@@ -65,12 +67,12 @@ class Places:
         return self.taken >= min(self.limit, self._descriptors - self.watching)
 
     def take(self) -> bool:
-        """Count a new connection, and return whether it has a place. ``free`` must follow."""
+        """Count a new connection, and return whether it is within the limit. The caller must call ``free`` later."""
         self.reserved += 1
         return self.move_in()
 
     def move_in(self) -> bool:
-        """Give a connection of the reserve a place. Return False if there is none."""
+        """Count a connection that was beyond the limit as a regular one. Return False if the limit is still reached."""
         if self.are_all_taken:
             return False
         self.reserved -= 1
@@ -100,7 +102,10 @@ def pass_eof_on(transport: asyncio.Transport) -> None:
 
 
 def new_request(message: Any, payload: Any, protocol: Any, writer: Any, task: asyncio.Task[None]) -> web.BaseRequest:
-    """Make aiohttp's request. Its parser lets a ``CONNECT`` without a target pass, at which its own factory fails."""
+    """Make aiohttp's request object.
+
+    aiohttp's parser accepts a ``CONNECT`` without a target, but aiohttp's own request factory fails on it.
+    """
     if message.url is None:
         message = message._replace(path="", url=URL(), should_close=True)
     return web.BaseRequest(message, payload, protocol, writer, task, task.get_loop())
@@ -116,11 +121,17 @@ class ContainedHandler(web.RequestHandler):
             await super().start()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Show every loss as a reset. aiohttp raises it where a body is read, and an error of TLS is no bug there."""
+        """Report every connection error to aiohttp as a ``ConnectionResetError``.
+
+        aiohttp raises the error in the code that reads the body, where a TLS error must not be taken for a bug.
+        """
         super().connection_lost(exc and ConnectionResetError(str(exc)))
 
     async def _handle_request(self, request: web.BaseRequest, *rest: Any) -> tuple[web.StreamResponse, bool]:
-        """Tell a body of a loss that came just before its request's task began. aiohttp tells only a running one."""
+        """Make reading the body fail if the connection was lost just before the request's task began.
+
+        aiohttp reports a lost connection only to a request whose task is already running.
+        """
         if self.transport is None and not request.content.is_eof():
             request.content.set_exception(ConnectionResetError("the connection ended before the body did"))
         return await super()._handle_request(request, *rest)
@@ -133,12 +144,13 @@ class ContainedHandler(web.RequestHandler):
 
 
 class Connection(ContainedHandler):
-    """The protocol for one connection of the REST port, with two more changes.
+    """aiohttp's protocol for one connection of the REST port. It differs from its base class in two ways.
 
     A malformed request is answered with dkv's JSON error, and logs no traceback. A client that half-closes the
-    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. The exceptions are a
-    watch and a request that has to wait, which treat a half-close as a disconnect. ``is_reserved`` says that the
-    connection is beyond the limit (``RESERVE_MAX``).
+    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. Only watches and requests
+    that have to wait treat a half-close as a disconnect.
+
+    ``is_reserved`` says that the connection is beyond the connection limit (see ``RESERVE_MAX``).
     """
 
     __slots__ = ("_answered", "_intake", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")
@@ -175,7 +187,9 @@ class Connection(ContainedHandler):
         self._intake.note_read(len(data))
 
     def _process_keepalive(self) -> None:
-        """Do not take the connection for idle while its request waits for this node to read it."""
+        """Extend the keep-alive timeout while this node has paused reading, so that the connection is not closed as
+        idle.
+        """
         if self.transport is not None and self._intake.holds(self.transport):
             self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         super()._process_keepalive()
@@ -212,7 +226,7 @@ class Connection(ContainedHandler):
         return transport
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Stop counting the connection in ``Places``, where the lane counted it when it was accepted."""
+        """Stop counting the connection in ``Places``. dkv's fast handler (``dkv.api.lane``) counted it on accept."""
         self._places.free(self.is_reserved)
         super().connection_lost(exc)
         if self.on_hang_up is not None:

@@ -80,7 +80,7 @@ class Cors:
         return origin is not None and (self._any or origin in self._origins)
 
     def check(self, exchange: Exchange) -> None:
-        """Raise ``Forbidden`` for an unknown name in ``Host``, and for a change by a page that is not admitted."""
+        """Raise ``Forbidden`` for an unknown name in ``Host``, or for a write by a page whose origin is not allowed."""
         headers = exchange.headers
         if self._hosts and (host := headers.get(HOST, "")) != self._good_host and self._limits_host(exchange):
             self._check_host(host)
@@ -88,7 +88,11 @@ class Cors:
             self._check_origin(exchange)
 
     def _limits_host(self, exchange: Exchange) -> bool:
-        """Over TLS a browser compares the name with the certificate, so only an operator's list applies there."""
+        """Whether the ``Host`` header of this request must be checked.
+
+        Over TLS the browser already compares the name with the certificate, so the header is checked only if the
+        operator has listed the allowed hosts.
+        """
         return self._has_listed_hosts or exchange.scheme != "https"
 
     def _check_host(self, header: str) -> None:

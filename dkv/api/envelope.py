@@ -49,33 +49,39 @@ class Envelope:
         self._store = store
 
         self._shared = ""
-        """The lines that all replies have, up to the value of ``X-DKV-Index``. The three parts below make it up."""
+        """The cached header lines that all replies share, up to the value of ``X-DKV-Index``.
+
+        They are built from ``_date``, ``_node_headers`` and ``_mark``.
+        """
         self._seen: View | None = None
-        """The view from which ``_shared`` was made. None has it made anew for the next reply."""
+        """The store's ``View`` from which ``_shared`` was built. None forces a rebuild for the next reply."""
         self._composed = 0.0
-        """When ``_shared`` was made. All times here are of the wall clock, which may also go back."""
+        """When ``_shared`` was built. All times in this class are wall-clock times, which can jump backwards."""
         self._kept_s = 0.0
-        """How long ``_shared`` is valid from then on."""
+        """How long ``_shared`` stays valid after it was built."""
         self._index = 0
         self._index_text = ""
-        """That view's applied index, and the same as text. Most replies name this index."""
+        """The applied index of the view ``_seen``, as a number and as text. Most replies carry this index."""
 
         self._date = ""
         self._second = 0.0
         """The value of ``Date``, and the whole second that it names."""
 
         self._node_headers = ""
-        """The lines on node, cluster, leader and term, which seldom change."""
+        """The cached header lines that name the node, cluster, leader and term. They seldom change."""
         self._cluster = ""
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
-        """The four values from which ``_node_headers`` was made. No view has the term -1, so the first makes it."""
+        """The cluster, leader, term and shard count from which ``_node_headers`` was built.
+
+        The term starts as -1, which no view has, so the first view causes the lines to be built.
+        """
 
         self._mark = ""
-        """The line of ``X-DKV-Mark``, or "" while the store gives no mark."""
+        """The cached ``X-DKV-Mark`` header line, or "" while the store has no value for it."""
         self._marked = 0.0
-        """When the store was asked for that mark. With 0, it is asked again as soon as ``_shared`` is made."""
+        """When ``_mark`` was last fetched from the store. 0 forces a new fetch at the next rebuild of ``_shared``."""
 
     def reply(
         self,
@@ -100,7 +106,9 @@ class Envelope:
     def head(
         self, exchange: Exchange, content: str, index: int | None = None, level: Level | None = None, extra: str = ""
     ) -> str:
-        """Return the header lines of a reply. ``content`` has those that describe its body, such as a stream."""
+        """Return the header lines of a reply. ``content`` has the lines that describe the body, which may be
+        a stream.
+        """
         view = self._store.keys.view()
         now = time.time()
         if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:

@@ -23,7 +23,10 @@ CHUNK_BYTES: Final = 64 * 1024
 """The size at which one write of events is cut off. A single event may be larger."""
 
 LARGE_EVENTS_MAX: Final = 4
-"""How many large events stay encoded. Their watchers read at different speeds, and so ask for them one by one."""
+"""How many large events are cached in encoded form.
+
+Watchers read at different speeds, so they ask for the same event at different times.
+"""
 
 RETRY_MS: Final = 500
 """How soon a browser reconnects after its connection has ended. By default it would wait for seconds."""

@@ -89,11 +89,13 @@ BODY_PART_BYTES: Final = 64 * 1024
 """A body gets ``body_timeout_s`` for each part of this size. By default, 19 uploads can share a link of 1 Mbit/s."""
 
 SLOW_BODY_S: Final = 0.25
-"""A body that has not arrived after this time gives its place in the queue for memory to the next one."""
+"""A body that has not arrived within this time gives up its place in the memory queue to the next request."""
 
 AFTER_QUEUE_S: Final = 2.5
-"""What the default timeout grows by once a request has waited for its share. In a burst most requests start just before
-they would be refused, and one slow commit would leave them all in doubt.
+"""The time that is added to a request's default timeout after it has waited in a queue for large requests.
+
+In a burst, most requests start just before they would be refused. Without the extra time, one slow commit would leave
+them all with an unknown outcome.
 """
 
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
@@ -106,12 +108,14 @@ _NO_PARAMETERS: Final[Parameters] = {}
 
 
 class Attempt(Progress):
-    """One run of a request's handler, and its forwarding if another node is to serve it.
+    """One attempt to serve a request: a run of its handler, and its forwarding if another node must serve it.
 
-    Invariant: all that an attempt learns is here, and the next attempt gets only the ``stamp``: the id and mark that
-    this node, or the forwarding one, has given the write. ``has_lost_value`` says that a transaction got its stored
-    answer, which lacks a value that it had read. ``is_marked`` says that the write is one command with its caller's
-    own id and mark, which make it safe to send again, as a stamp does.
+    Invariant: all state of an attempt is in this object, and the next attempt inherits only the ``stamp``. The stamp is
+    the idempotency id and the log position (*mark*) that this node, or the forwarding node, has given the write.
+
+    ``has_lost_value`` says that a retried transaction got its stored answer, which lacks a value that the transaction
+    had read. ``is_marked`` says that the write is a single command whose caller supplied the id and the mark. Such a
+    write is as safe to send again as a stamped write.
     """
 
     __slots__ = ("has_lost_value", "is_marked", "stamp")
@@ -268,7 +272,7 @@ class Exchange:
         return self.proxies.client_behind(self.client(), header, is_forwarded=FORWARDED_BY in self.headers)
 
     def caller(self) -> str:
-        """Describe the client to an operator, by all that is known of it."""
+        """Describe the client for an operator: its address, and its token and forwarding node if it has any."""
         token = "" if self.grant is auth.ANYBODY else f" with token {self.grant.name}"
         node = f" (forwarded by {self.headers[FORWARDED_BY][:64]!r})" if FORWARDED_BY in self.headers else ""
         address = self.client()
@@ -277,9 +281,10 @@ class Exchange:
         return f"{address}{token}{node}"
 
     async def wait_for_share(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
-        """Wait until the request's work may begin, unless it is cheap or has its share of the work already.
+        """Wait in the queue for large requests until this request may run.
 
-        Raises ``Busy``, or ``ConnectionError`` if no reply can be sent any more.
+        Returns at once if the request is cheap (``job`` is None) or has already passed the queue. Raises ``Busy``, or
+        ``ConnectionError`` if no reply can be sent any more.
         """
         if job is not None and self.work is None:
             deadline = self.deadline(timeout_s)
@@ -288,7 +293,7 @@ class Exchange:
                 await self.wait_in(bulk, bulk.work, job, deadline)
 
     async def wait_in(self, bulk: Bulk, queue: FairQueue, job: Job, deadline: float) -> None:
-        """Wait in a queue for work, with the body read. Raises as ``wait_for_share`` does."""
+        """Wait in ``queue`` until ``job`` may run. The body has already been read. Raises like ``wait_for_share``."""
         holds_much = len(self.content or b"") > SMALL_BODY_BYTES and not self.reserved_bytes
         arrived_at = min(deadline, self.started + self.upload_s)
         await bulk.wait(queue, job, arrived_at, deadline, self.caller(), holds_much=holds_much)
@@ -327,7 +332,9 @@ class Exchange:
 
     @property
     def is_arriving(self) -> bool:
-        """Whether a body of known length is on its way. After a refusal, aiohttp reads it to its end."""
+        """Whether a body of known length is being sent. If the request is refused, aiohttp still reads the
+        whole body.
+        """
         return _CONTENT_LENGTH in self.headers and _EXPECT not in self.headers
 
     @property
@@ -494,7 +501,10 @@ class StreamedExchange(Exchange):
         self._slow_timer = asyncio.get_running_loop().call_later(SLOW_BODY_S, self._make_way, memory)
 
     def _make_way(self, memory: Job) -> None:
-        """Let the next body in, if it is the sender that delays this one, and not a node that is too busy to read."""
+        """Give this upload's place in the memory queue to the next request, if the upload's sender is slow.
+
+        The upload keeps its place if the delay is caused by this node being too busy to read.
+        """
         transport = self.request.transport
         if transport is None or transport.is_closing():
             return

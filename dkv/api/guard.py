@@ -39,7 +39,7 @@ the maximum number of tokens.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """A node's own settings for access. ``root_tokens`` returns a new object whenever the tokens have changed."""
+    """A node's local settings for access control. ``root_tokens`` returns a new object whenever the tokens change."""
 
     root_tokens: Callable[[], Sequence[str]] = tuple
     allows_anonymous: bool = False
@@ -97,7 +97,9 @@ class Guard:
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:
-        """The grant of an ``Authorization`` header, by this node's current state. Raises ``Unauthorized``."""
+        """Return the rights that an ``Authorization`` header has in this node's current state. Raises
+        ``Unauthorized``.
+        """
         if not self.grants():
             return ANYBODY
         return self._by_header.get(header) or self._look_up(header)
@@ -124,7 +126,10 @@ class Guard:
         return grant
 
     def identify(self, exchange: Exchange) -> None:
-        """Set the exchange's grant. Raises ``TlsRequired``, ``WrongCluster`` or ``Unauthorized``."""
+        """Authenticate the request, and set ``exchange.grant`` to its rights.
+
+        Raises ``TlsRequired``, ``WrongCluster`` or ``Unauthorized``.
+        """
         if self._has_tls and exchange.scheme != "https":
             if not self._policy.allows_plain_http:
                 raise TlsRequired(

@@ -109,7 +109,7 @@ class Handling:
             self.drained.set()
 
     def release_share(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
-        """Give back a large request's share of the work."""
+        """Release the capacity that a large request holds in the work queue, so that the next one can start."""
         if exchange.work is not None:
             bulk = self.admission.bulk
             job = exchange.work

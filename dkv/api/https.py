@@ -15,8 +15,10 @@ from dkv.runtime.logs import Complaints, Reminders
 from dkv.runtime.tls import Pacer, TlsLayer
 
 RESERVE_SHARE: Final = 0.15
-"""The part of its time in which a full and busy node begins handshakes with further clients, most of which it will
-refuse. One handshake costs as much as dozens of gets, and the rest of a refusal costs as much again.
+"""The fraction of its time that a busy node at its connection limit spends on handshakes with further clients.
+
+The node will refuse most of these clients. One TLS handshake costs as much as dozens of gets, and the rest of a refusal
+costs as much again.
 """
 
 

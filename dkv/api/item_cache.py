@@ -1,7 +1,7 @@
-"""``ItemCache`` keeps the JSON of rows that scans have read, since programs list the same prefixes again and again.
+"""``ItemCache`` keeps the encoded JSON of scanned rows, since programs list the same prefixes again and again.
 
-Invariant: an item is used only for the key and the record from which it was made. The page comes from the state as
-always, so the cache cannot make a read stale, and no write has to tell it anything.
+Invariant: a cached item is used only for the key and the stored record from which it was made. Each page of a scan is
+still read from the state, so the cache cannot make a read stale, and writes need not invalidate it.
 """
 
 from __future__ import annotations
@@ -15,21 +15,26 @@ from dkv.kv.commands import Row
 from dkv.kv.stored_page import StoredPage
 
 SIZE_BYTES_MAX = 8 * 1024 * 1024
-"""The cache takes no more rows at this size, about a tenth of an empty node's memory. Records count too, because the
-cache keeps those of rows that were overwritten.
+"""The size limit of the cache, about a tenth of an empty node's memory. A full cache accepts no more rows.
+
+The stored records count towards the size, because the cache keeps the records of overwritten rows alive.
 """
 ENTRY_BYTES: Final = 300
-"""About what Python needs for the objects of an entry."""
+"""The approximate memory overhead of the Python objects of one cache entry."""
 MISSES_MAX = 200_000
-"""A full cache is emptied once so many rows were not in it. That is several times what it holds, so a scan of a large
-store seldom pays for filling it.
+"""A full cache is emptied after this many misses.
+
+That is several times the number of rows that it holds, so a scan of a large store seldom pays for refilling it.
 """
 
 _encode: Final = msgspec.json.Encoder().encode
 
 
 class ItemCache:
-    """The encoded items of one node. Rows that expire are left out, since their items show the time that is left."""
+    """One node's cache of scanned rows, encoded as JSON.
+
+    Rows with a time to live are not cached, since their JSON shows the remaining time.
+    """
 
     def __init__(self) -> None:
         self._clear()
@@ -41,7 +46,9 @@ class ItemCache:
         self._misses = 0
 
     def items(self, page: StoredPage, items_of: Callable[[list[tuple[str, Row]]], list[Any]]) -> list[Any]:
-        """Return what encodes to the same JSON as ``items_of(page.rows)``."""
+        """Return the page's items, from the cache if possible. They encode to the same JSON as
+        ``items_of(page.rows)``.
+        """
         items = list(map(self._items.get, page.keys))
         known = list(map(self._records.get, page.keys))
         if known == page.records:
@@ -55,7 +62,7 @@ class ItemCache:
         return items
 
     def _made(self, page: StoredPage, items_of: Callable[[list[tuple[str, Row]]], list[Any]]) -> list[Any]:
-        """Make the items of rows that are not in the cache, and keep those that there is room for."""
+        """Build the items for rows that are not in the cache, and cache as many of them as fit."""
         if self._misses >= MISSES_MAX:
             self._clear()
         rows = page.rows

@@ -1,8 +1,8 @@
-"""Parses query strings and header values. A ``BadRequest`` says what is wrong with them. Pure.
+"""Parses query strings and header values, and raises ``BadRequest`` with the reason if they are invalid. Pure.
 
 An unknown, repeated or malformed parameter is an error, and never falls back to a default: a misspelt ``level`` must
-not silently change the read's guarantee. Only ``forward`` takes any value, since it changes a request's way, and not
-its meaning.
+not silently change the read's guarantee. Only ``forward`` accepts any value, since it changes how a request is routed,
+and not what it means.
 """
 
 from __future__ import annotations
@@ -32,13 +32,16 @@ LIFETIME: Final = f"more than 0 and at most {LIFETIME_S_MAX} seconds (100 years)
 REVISIONS: Final = f"a whole number from 0 to {REVISION_MAX}"
 _TIMEOUTS: Final = f"from {TIMEOUT_S_MIN} to {TIMEOUT_S_MAX:g} seconds"
 _AGES: Final = f"from 0 to {LIFETIME_S_MAX} seconds"
-"""The allowed ranges, as error messages word them."""
+"""The allowed ranges of values, as text for error messages."""
 
 _LEVELS: Final = {level.value: level for level in Level}
 _LEVEL_NAMES: Final = ", ".join(level.value for level in reversed(BY_STRENGTH))
 _NUMBER: Final = r"\d{1,12}(?:\.\d{1,9})?"
 _DURATION: Final = re.compile(f"{_NUMBER}|(?:{_NUMBER}[a-z]{{1,2}}){{1,6}}", re.ASCII)
-"""Limits a time to plain digits of a bounded length. A command line also takes ``1e3``, ``.5`` and ``inf``."""
+"""The syntax of a duration in a request: plain digits of a bounded length, with optional units.
+
+It is stricter than the command line, which also accepts ``1e3``, ``.5`` and ``inf``.
+"""
 _NO_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}")
 _FLAGS: Final = {"": True, "1": True, "true": True, "0": False, "false": False}
 
@@ -107,7 +110,7 @@ def parse_flag(name: str, text: str) -> bool:
 
 
 def parameter_in(query: str, name: str) -> str | None:
-    """Return one parameter of a query that may have any other content, or None."""
+    """Return the value of one query parameter, or None if it is absent. The rest of the query is not validated."""
     for pair in query.split("&"):
         given, _, text = pair.partition("=")
         if _unquoted(given) == name:
@@ -116,7 +119,7 @@ def parameter_in(query: str, name: str) -> str | None:
 
 
 def flag_in(query: str, name: str) -> bool | None:
-    """Like ``parameter_in``, for a flag that only ``0`` and ``false`` unset."""
+    """Like ``parameter_in``, for a boolean. Every value except ``0`` and ``false`` counts as true."""
     text = parameter_in(query, name)
     return None if text is None else _FLAGS.get(text.lower(), True)
 

@@ -1,9 +1,9 @@
 """Finds the client's address behind trusted proxies, for the log. Does no I/O.
 
-Each proxy appends its peer to ``X-Forwarded-For``, after whatever the client has written there. So the header is read
-from its end, for as long as the address before was a trusted one.
+Each proxy appends its peer's address to ``X-Forwarded-For``, after whatever the client has written there. So the header
+is read backwards from its end, up to the first address that is not a trusted proxy.
 
-Invariant: the result is an IP address in its usual notation, and never decides what a request may do.
+Invariant: the result is an IP address in its usual notation, and is never used for access control.
 """
 
 from __future__ import annotations
@@ -21,20 +21,24 @@ ADDRESS_CHARS_MAX: Final = 45
 """The longest notation of an IPv6 address."""
 
 PARSED_MAX: Final = 4096
-"""How many parsed addresses are cached, since each forwarded write needs two."""
+"""The size of the cache of parsed addresses. They are cached because each forwarded write needs two of them."""
 
 
 class TrustedProxies:
-    """The setting ``trusted_proxies``. ``node_addresses`` returns the IP addresses of the cluster's nodes."""
+    """The proxies whose ``X-Forwarded-For`` is believed, from the setting ``trusted_proxies``.
+
+    ``node_addresses`` returns the IP addresses of the cluster's nodes.
+    """
 
     def __init__(self, networks: Collection[str] = (), node_addresses: Callable[[], Collection[str]] = tuple) -> None:
         self._networks = [ip_network(network) for network in networks]
         self._node_addresses = node_addresses
 
     def client_behind(self, peer: str, header: str, *, is_forwarded: bool) -> str:
-        """Return the client that ``header`` names, or "" if it names none or ``peer`` is not trusted.
+        """Return the client address in ``header``, or "" if it has none or ``peer`` is not trusted.
 
-        A request that ``is_forwarded`` claims to come from a node, which passes on only what its own proxies said.
+        ``is_forwarded`` says that the request claims to come from another node. A node passes on only addresses that
+        its own trusted proxies have reported.
         """
         sender = _address(peer) if self._networks else None
         if sender is None:
@@ -65,7 +69,7 @@ _parse: Final = lru_cache(PARSED_MAX)(ip_address)
 
 
 def _without_port(text: str) -> str:
-    """Some load balancers write the client's port too, as in ``203.0.113.7:4711`` or ``[2001:db8::7]:4711``."""
+    """Remove the port that some load balancers add, as in ``203.0.113.7:4711`` or ``[2001:db8::7]:4711``."""
     match = _WITH_PORT.fullmatch(text)
     return text if match is None else match["ipv4"] or match["ipv6"]
 

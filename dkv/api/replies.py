@@ -212,7 +212,7 @@ def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> CommandRe
 
 @mypyc_attr(native_class=False)
 class BatchFailure(DkvError):
-    """A command of a batch has failed. This has the first failure's code, and the results of all commands."""
+    """The error for a batch in which a command failed. It has the first failure's code, and every command's result."""
 
     def __init__(self, first: DkvError, failed: int, replies: list[CommandReply | FailedReply], applied: int) -> None:
         doubtful = sum(isinstance(each, FailedReply) and each.outcome == Outcome.UNKNOWN for each in replies)
@@ -263,9 +263,9 @@ def _revision_in(result: Result | DkvError) -> int:
 
 
 def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[CommandReply] | None:
-    """The fast path of ``batch_replies``. Returns None if a command failed or has read no text.
+    """The fast path of ``batch_replies``. Returns None if a command failed, or a get found no text value.
 
-    The sets of an entry share one result object, whose fields are read only once.
+    All sets of one log entry share one result object, whose fields are read only once.
     """
     replies = []
     last: object = None

@@ -53,7 +53,9 @@ class Response:
 
 
 class StreamedResponse(Response):
-    """A response of which only the head is sent here. Then ``begin`` takes the connection over."""
+    """A response that consists only of its status and headers. After they are sent, ``begin`` takes over the
+    connection.
+    """
 
     __slots__ = ("begin",)
 

@@ -32,7 +32,7 @@ class Need(Enum):
     """For health probes and metrics: nothing is required, not even TLS, unless ``Policy.guards_probes`` is set."""
     TOKEN = auto()
     ADMIN_TO_CHANGE = auto()
-    """Any token for GET and HEAD, an admin's for the other methods."""
+    """GET and HEAD accept any valid token. The other methods require an admin's token."""
     ADMIN = auto()
 
 
@@ -64,7 +64,11 @@ class Route(msgspec.Struct, frozen=True):
 
     @property
     def may_use_reserve(self) -> bool:
-        """Whether the route is for probes, operators or joining nodes, unlike those for keys, locks and the manual."""
+        """Whether the route may be served on a connection beyond the connection limit.
+
+        That holds for the routes for probes, operators and joining nodes, but not for keys, locks and the API
+        documentation.
+        """
         return self.always if self.need is Need.TOKEN else self.need is not Need.NOTHING
 
 

@@ -1,7 +1,7 @@
-"""Writes large replies and events so that all readers of the same bytes share one copy, and counts what is unsent.
+"""Writes large replies and events so that all readers of the same bytes share one copy, and counts unsent bytes.
 
-A transport keeps a reference to what it cannot send yet, and ``TlsLayer`` encrypts only as the reader drains. So 2,000
-readers of a value of 1 MB cost that megabyte once, and a slice of ciphertext each.
+A transport keeps a reference to the data that it cannot send yet, and ``TlsLayer`` encrypts only as fast as the client
+reads. So 2,000 readers of a value of 1 MB cost that megabyte once, plus a small piece of ciphertext each.
 """
 
 from __future__ import annotations
@@ -12,19 +12,25 @@ from typing import Final
 from dkv.runtime import linux
 
 LARGE_BYTES: Final = 64 * 1024
-"""A smaller body is cheaper to copy behind its head than to share."""
+"""The size from which a body is shared between connections. A smaller body is cheaper to copy behind its headers."""
 
 KERNEL_BYTES: Final = 64 * 1024
-"""How much may wait unsent in the kernel. By default that is up to 4 MB, which count towards a container's limit."""
+"""The limit for a connection's unsent bytes in the kernel.
+
+The kernel's default allows up to 4 MB, which count towards a container's memory limit.
+"""
 
 PROGRESS_BYTES: Final = 32 * 1024
-"""A reader that has taken this much within its time to read gets that time again."""
+"""A client's timeout for reading its reply restarts if the client has read this many bytes within it."""
 
 SAMPLE_BYTES: Final = 64
-"""Bodies are looked up by their length and so much of both ends, since hashing a body takes longer than sending it."""
+"""Shared bodies are looked up by their length and this many bytes from each end.
+
+Hashing a whole body would take longer than sending it.
+"""
 
 SWEEP_S: Final = 0.05
-"""How often the bodies that have been sent are forgotten."""
+"""The interval at which the references to completely sent bodies are dropped."""
 
 _Sample = tuple[int, bytes, bytes]
 
@@ -38,12 +44,14 @@ class Unsent:
 
     @property
     def size_bytes(self) -> int:
-        """The size of each connection's last body. One that is shared counts once."""
+        """The total size of the most recent unsent body of each connection. A body that several share counts once."""
         distinct = {id(body): len(body) for body in self._by_transport.values()}
         return sum(distinct.values())
 
     def write(self, transport: asyncio.Transport, head: bytes, body: bytes, tail: bytes = b"") -> None:
-        """Write the three parts to an open connection."""
+        """Write ``head``, ``body`` and ``tail`` to an open connection, sharing ``body`` with other connections if
+        possible.
+        """
         known = self._by_sample.get(_sample(body))
         if known == body:
             body = known

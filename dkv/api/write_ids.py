@@ -26,7 +26,7 @@ advances its own marks past such a mark, so without a limit one request could ex
 """
 
 IDS_PER_DRAW: Final = 128
-"""So many stamps share one system call for their random ids."""
+"""How many random ids for forwarded writes are generated with one system call."""
 
 _replace: Final = msgspec.structs.replace
 _fields: Final = msgspec.structs.astuple
@@ -39,7 +39,7 @@ def _marked(command: Command, name: str, mark: int) -> Command:
 
 
 class WriteIds:
-    """Attaches ids for one node. ``is_forwardable`` says whether a request may go on to another node."""
+    """Adds idempotency ids to one node's writes. ``is_forwardable`` returns whether a request may be forwarded."""
 
     def __init__(self, store: Store, is_forwardable: Callable[[Exchange], bool]) -> None:
         self._store = store
@@ -55,10 +55,11 @@ class WriteIds:
     def attach(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
         """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.
 
-        The name keeps the ids of different tokens apart. All root tokens share one name. The mark is the request's
-        ``X-DKV-Mark``, or that of its stamp. Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        The name keeps the ids of different access tokens apart. All root tokens share one name. The *mark* is a time on
+        the log's clock. It comes from the request's ``X-DKV-Mark``, or from the stamp that a forwarding node has added.
+        Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
 
-        Every write passes through here, so from here on the request counts as submitted.
+        Every write passes through this method, so it also marks the request as submitted.
         """
         self._follow_feature_level()
         exchange.attempt.is_submitted = True
@@ -79,7 +80,7 @@ class WriteIds:
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
 
     def _stamp(self, exchange: Exchange, commands: Sequence[Command], name: str) -> Stamp | None:
-        """Return the stamp that came with the request, or a new one if the write may go to another node.
+        """Return the ``Stamp`` that came with the request, or a new one if the write may be forwarded, or else None.
 
         So a leader does not stamp a write that it receives directly, unless the cluster is sharded.
         """

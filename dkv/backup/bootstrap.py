@@ -26,14 +26,14 @@ from dkv.raft.messages import REGULAR
 from dkv.raft.storage.checkpoint import Records
 
 MAGIC: Final = b"dkv-seed"
-"""The beginning of a seed's first block. No block of an ordinary checkpoint begins like this."""
+"""The magic bytes of a *seed*, the checkpoint that ``dkv restore`` writes. No ordinary checkpoint block begins so."""
 
 NOT_RESTORED: Final = (MEMBER_PREFIX, lost.KEY)
 """The key prefixes of the system rows (dkv's own keys) that describe the old cluster's nodes. They are not restored."""
 
 
 class Seed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A seed's first block: the ``revision`` at which the new cluster begins, and the backup's ``parts``."""
+    """The first block of a restored checkpoint: the new cluster's first ``revision``, and the backup's ``parts``."""
 
     revision: int
     parts: tuple[Part, ...]
@@ -44,7 +44,10 @@ def blocks(seed: Seed, body: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def load(data: Iterator[bytes]) -> KeyValue:
-    """Load the state from a checkpoint, which may be a seed. Raises ``BadBlocks`` or ``CheckpointCorrupt``."""
+    """Load the state from an ordinary checkpoint, or from the one that ``dkv restore`` has written (a *seed*).
+
+    Raises ``BadBlocks`` or ``CheckpointCorrupt``.
+    """
     first = next(data, b"")
     if not first.startswith(MAGIC):
         return KeyValue.load(chain([first], data))

@@ -21,7 +21,7 @@ from dkv.kv.sharded.entries import ShardBlock
 
 
 class Survey(NamedTuple):
-    """What a restore needs to know about a state.
+    """A summary of a checkpoint's state, as far as a restore needs it.
 
     ``keys`` counts users' keys, as ``KeyValue.count`` does. ``token`` is the greatest fencing token ever granted.
     """

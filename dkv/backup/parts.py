@@ -32,12 +32,16 @@ from dkv.store.contract import elsewhere
 ROW_BYTES: Final = 20
 """The approximate overhead of one key in a checkpoint, in addition to the bytes of the key and its value."""
 SLACK_BYTES: Final = 1024 * 1024
-"""If an excerpt would be larger than twice the state plus ``SLACK_BYTES``, a new checkpoint is written first."""
+"""If a replica's checkpoint and log exceed twice its state plus this size, a backup first writes a new checkpoint."""
 LEASE_S: Final = 60.0
-"""How long excerpts stay pinned without a renewal. After that, the node that takes the backup is presumed dead."""
+"""How long a replica keeps the data for a backup (an *excerpt*) without a renewal of the lease.
+
+After that, the node that takes the backup is presumed dead.
+"""
 PINS_MAX: Final = 256
-"""The maximum number of pinned excerpts, each of which keeps a file open. It allows four backups at once, even with the
-maximum number of groups.
+"""The maximum number of replica excerpts (checkpoint and log) that are kept for backups in progress.
+
+Each excerpt keeps a file open. The limit allows four backups at once, even with the maximum number of groups.
 """
 
 ASK_ANOTHER: Final = "No backup was made; try again, or try another node."
@@ -49,15 +53,15 @@ BackupId = tuple[int, int]
 class ReadyExcerpt(GroupRequest, frozen=True):
     """Asks a replica to get ready for a backup.
 
-    The answer is ``(node, index)``. The index is 0 if the replica is ready, and otherwise that of the checkpoint that
-    it has to write first. The caller then repeats the request with that ``index`` until the answer is 0.
+    The answer is ``(node, index)``. The index is 0 if the replica is ready. Otherwise it is the index of a checkpoint
+    that the replica has to write first. The caller then repeats the request with that ``index`` until the answer is 0.
     """
 
     index: int = 0
 
 
 class PinExcerpt(GroupRequest, frozen=True):
-    """Pins a replica's current state, and is answered with ``Pinned``.
+    """Asks a replica to keep (*pin*) its current checkpoint and log for a backup. The answer is ``Pinned``.
 
     ``hold`` is the id of the backup's read lock on all keys, or None in an unsharded cluster. A sharded group raises
     ``SlotMoved`` if that lock is no longer held.
@@ -68,21 +72,25 @@ class PinExcerpt(GroupRequest, frozen=True):
 
 
 class FetchExcerpt(GroupRequest, frozen=True):
-    """Fetches the chunk that begins at ``offset``, which is either the next chunk or the previous one again."""
+    """Fetches the chunk of a replica's backup data at ``offset``. That must be the next chunk, or the previous one
+    again.
+    """
 
     backup: BackupId
     offset: int
 
 
 class KeepExcerpts(Request, frozen=True):
-    """Renews the lease on a backup's excerpts if ``is_needed`` is true, and otherwise releases them."""
+    """Renews the lease on the data that a node keeps for a backup if ``is_needed`` is true, and otherwise
+    releases it.
+    """
 
     backup: BackupId
     is_needed: bool
 
 
 class Pinned(msgspec.Struct, frozen=True):
-    """Describes a pinned excerpt and the state that it holds."""
+    """Describes the checkpoint and log entries that a replica keeps for a backup, and the state that they produce."""
 
     part: Part
     checkpoint_bytes: int
@@ -96,7 +104,9 @@ class Pinned(msgspec.Struct, frozen=True):
 
 
 class _Pin:
-    """A pinned excerpt with its lease. ``reading`` is the task that reads the chunk at ``offset``."""
+    """One replica's data that is kept for a backup, with its lease. ``reading`` is the task that reads at
+    ``offset``.
+    """
 
     def __init__(self, excerpt: Excerpt, chunks: AsyncIterator[bytes], lease: asyncio.TimerHandle) -> None:
         self.excerpt = excerpt
@@ -130,7 +140,9 @@ class Excerpts:
         routing.rpc.serve(KeepExcerpts, self._keep)
 
     def replace_seed(self) -> None:
-        """Have an ordinary checkpoint written if the newest is still a restored backup (a seed, see ``bootstrap``)."""
+        """Request an ordinary checkpoint if the newest one is still the restored backup (a *seed*, see
+        ``bootstrap``).
+        """
         replica = self._routing.home.replica
         if index := replica.status().checkpoint_index:
             with suppress(DiskFull), closing(replica.state.open_checkpoint()) as file:
@@ -214,7 +226,9 @@ class Excerpts:
         return asyncio.get_running_loop().call_later(LEASE_S, lambda: self._pins.pop(key).close())
 
     def _open(self, local: LocalGroup) -> Excerpt | None:
-        """Open an excerpt of the currently applied state, or return None if a newer checkpoint is needed for that."""
+        """Open the checkpoint and log entries that make up the applied state. Return None if a newer checkpoint is
+        needed.
+        """
         replica = local.replica
         index = replica.status().checkpoint_index
         entries = replica.log.between(index or GENESIS[-1].index, replica.applied_index)
@@ -235,7 +249,11 @@ class Excerpts:
             return None
 
     async def _chunks(self, local: LocalGroup, excerpt: Excerpt, checkpoint_index: int) -> AsyncIterator[bytes]:
-        """Yield the excerpt in chunks. Its blocks are verified, or the backup's checksum would vouch for damage."""
+        """Yield a replica's checkpoint and log entries in chunks.
+
+        The checkpoint's blocks are verified while they are read. Otherwise damaged data would get a valid checksum in
+        the backup.
+        """
         try:
             while excerpt.has_blocks:
                 chunk = await asyncio.to_thread(excerpt.read, CHUNK_BYTES)

@@ -45,7 +45,7 @@ from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 
 PROBE_S: Final = 3.0
-"""How long a member has to answer a probe. A running one takes milliseconds."""
+"""How long a member has to answer a probe. A running member answers within milliseconds."""
 
 _MEMBER_FILES: Final = ("members.json", "join.json", MOVES_FILE, SNAPSHOT)
 """The files that name the old cluster's members, which a recovery removes. Saved ports and gossip keys stay."""
@@ -60,9 +60,10 @@ class Sign(StrEnum):
 
 
 def probe(found: Survivors) -> dict[str, Sign]:
-    """Try each member's Raft address, and return what was found there, by the member's identity.
+    """Try each member's Raft address, and return what was found there, keyed by the member's identity.
 
-    This needs neither the secret nor a certificate, because a refusal is a sign of life too.
+    This needs neither the secret nor a certificate, because a node that rejects the handshake has also shown that it
+    runs.
     """
     node = found.nodes[0]
 

@@ -38,20 +38,23 @@ must not be given out again. At 1,000 log entries per second, this gap covers el
 """
 
 AGE_MS_MAX: Final = 365 * 86_400_000
-"""The greatest age of a restored state that counts towards the gap: one year.
+"""The maximum age of a restored state that counts towards the gap in revisions: one year.
 
 Each millisecond of age widens ``REVISION_GAP`` by one, so that a second restore of the same backup begins above the
 first. Without the cap, a wrong clock could use up all revisions.
 """
 
 FIRST_REVISION_MAX: Final = (1 << INDEX_BITS) - 50 * REVISION_GAP
-"""The highest revision at which a new cluster may begin. It leaves indexes for over a year at 1,000 entries/s."""
+"""The highest revision at which a new cluster may begin.
+
+It leaves enough log indexes for more than a year at 1,000 entries per second.
+"""
 
 _NOT_DATA: Final = frozenset({"lost+found", "lock"})
 
 
 class Founded(NamedTuple):
-    """Describes a newly made cluster of one ``node``, and the cluster ``origin`` from which its data came."""
+    """Describes a newly created cluster whose only member is ``node``. Its data came from the cluster ``origin``."""
 
     node: str
     cluster: str
@@ -89,7 +92,7 @@ def first_revision(greatest: int, age_ms: int, above: int) -> int:
 
 
 def first_header(identity: Identity, revision: int, term: int) -> CheckpointHeader:
-    """Return the header of a new cluster's first checkpoint, in which its founder is the only voter."""
+    """Return the header of a new cluster's first checkpoint, in which the node ``identity`` is the only voter."""
     previous = Entry(NO_OP, revision - 1, term)
     last = Entry(NO_OP, revision, term)
     return CheckpointHeader(identity.cluster, HOME, previous, last, (identity.identity,))

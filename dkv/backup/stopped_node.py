@@ -48,42 +48,44 @@ class Stopped:
 
     directory: Path
     source: Path
-    """Where the files are: in ``directory``, or in the folder in which an interrupted recovery has saved them."""
+    """The folder that was read: ``directory``, or the folder in which an interrupted recovery has saved the files."""
     identity: Identity
     """If only checkpoints are left, ``identity.identity`` is empty and ``identity.name`` is the directory's name."""
     copies: dict[GroupId, Copy]
     closed: frozenset[GroupId]
-    """The groups in ``copies`` whose replica the node had closed."""
+    """The Raft groups in ``copies`` whose replica the node had already closed before it stopped."""
     seen: dict[GroupId, int]
-    """For each group, the greatest index that any file shows, even if only in the name of a damaged checkpoint."""
+    """For each Raft group, the highest log index found in any file, even if only in a damaged checkpoint's name."""
     knows_groups: bool
-    """Whether ``copies`` provably has all groups that the node had."""
+    """Whether it is certain that ``copies`` includes every Raft group that the node had."""
     damage: list[str]
-    """One description, for messages, of each file that is damaged, missing or not the node's own."""
+    """One message for each file that is damaged, missing, or belongs to another node."""
     is_log_whole: bool
     verdict: str
-    """The damage that the node recorded in ``damaged.json`` while it ran, or "". If there is any, the files may pass
-    all checksums and still be wrong.
+    """The damage that the node recorded in ``damaged.json`` while it ran, or "".
+
+    If the node recorded damage, its files may pass all checksums and still be wrong.
     """
     written_s: float
     """When the log last changed, in seconds since the epoch."""
     complete_s: float
-    """The time (seconds since the epoch) up to which the files certainly have all that the node wrote. It is earlier
-    than ``written_s`` if the log may have lost entries at its end.
+    """The time (seconds since the epoch) up to which the files certainly contain everything that the node wrote.
+
+    It is earlier than ``written_s`` if the log may have lost entries at its end.
     """
     unlock: Callable[[], None]
     """Releases the read lock on the directory, so that it can be locked for writing."""
     stamps: dict[str, tuple[int, int]]
-    """What ``stamps_of`` returned when the directory was read."""
+    """The size and modification time of each log file when the directory was read (see ``stamps_of``)."""
 
     def is_end_proven(self, group: GroupId) -> bool:
-        """Whether it is certain that the node had no entry of the group beyond those in its files."""
+        """Whether it is certain that the node had no log entries of this Raft group beyond those found in its files."""
         return self.copies[group].log.is_end_proven if group in self.copies else self.knows_groups
 
 
 @contextmanager
 def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -> Iterator[Stopped]:
-    """Read a data directory, and lock it against starting nodes until the ``with`` block ends.
+    """Read a data directory, and lock it so that no node can start in it until the ``with`` block ends.
 
     Raises ``StartupError``, ``DiskFull`` or ``OSError``.
     """
@@ -209,7 +211,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
 def _require_own_log(
     directory: Path, identity: Identity, headers: list[CheckpointHeader | None], members: set[NodeId]
 ) -> None:
-    """Raise ``StartupError`` if the log belongs to another cluster than ``members.json`` and a checkpoint do."""
+    """Raise ``StartupError`` if the log belongs to one cluster, and ``members.json`` and a checkpoint to another."""
     for header in filter(None, headers) if identity.identity not in members else ():
         is_related = header.cluster == identity.cluster or replaces(identity.cluster, header.cluster)
         if not is_related and members.intersection(header.voters):
@@ -220,10 +222,11 @@ def _require_own_log(
 
 
 def _is_older_copy(copy: Copy, identity: Identity) -> bool:
-    """Return whether the log was replaced by an older copy of itself, which shows as a checkpoint beyond its end.
+    """Return whether the log was replaced by an older copy of itself. The sign is a checkpoint beyond the log's end.
 
-    A snapshot that was received but not yet installed also lies beyond the log's end, and does not count. It can be
-    told apart: it comes from another voter, and the checkpoint with which the log begins is still there.
+    A snapshot that was received but not yet installed also lies beyond the log's end, and does not count. Such a
+    snapshot is recognised by two facts: it comes from another voter, and the checkpoint with which the log begins still
+    exists.
     """
     within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
     beyond = [header for header in copy.checkpoints if header not in within]

@@ -35,13 +35,16 @@ from dkv.runtime.files import Files
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
 _SALT: Final = re.compile(rb"\xa4salt\xcf(.{8})", re.DOTALL)
-"""Finds the salt in a damaged manifest's MessagePack. The journal's checksums then show whether it is right."""
+"""Finds the log's salt (its random id) in the MessagePack of a damaged manifest.
+
+The journal's checksums then show whether the salt that was found is correct.
+"""
 
 
 class StoredLog(NamedTuple):
-    """What is left of a node's log, by group.
+    """The readable remains of a node's log, by Raft group.
 
-    ``knows_groups`` says that ``logs`` provably has all groups. ``damage`` describes each problem found, for messages.
+    ``knows_groups`` says that ``logs`` certainly includes every group. ``damage`` has a message for each problem found.
     """
 
     identity: Identity | None
@@ -103,7 +106,9 @@ class _LogFiles:
                 self._damage.append(f"{SEGMENT}{number} is damaged")
 
     def read(self, marked: bytes | None, members: Collection[NodeId]) -> StoredLog:
-        """Pick the node's own files and replay them. ``marked`` is the identity in ``log.db``."""
+        """Select the files that belong to this node, and replay them. ``marked`` is the identity stored in
+        ``log.db``.
+        """
         identity = None if marked is None else identities.read(marked, self._directory)
         salt = self._own_salt(identity, marked, members)
         of_log = {number: each for number, each in self._segments.items() if each.manifest.salt == salt}
@@ -128,10 +133,11 @@ class _LogFiles:
         return StoredLog(identity, logs, knows_groups, self._damage)
 
     def _owner(self, marked: Identity | None, newest: int, members: Collection[NodeId]) -> Identity:
-        """Return the identity that the log belongs to, from the marker's and that of the ``newest`` readable segment.
+        """Return the identity of the node that the log belongs to.
 
-        If one replaces the other by a recovery, the later one wins. Otherwise a mismatch raises ``StartupError``,
-        unless ``members`` confirms the segment's identity.
+        The candidates are ``marked``, which comes from ``log.db``, and the identity in the ``newest`` readable segment.
+        If a recovery has replaced one of them by the other, the later identity wins. Any other mismatch raises
+        ``StartupError``, unless ``members`` confirms the segment's identity.
         """
         owner = self._identity_of(self._segments[newest])
         if marked is None or marked.cluster == owner.cluster or identities.replaces(owner.cluster, marked.cluster):
@@ -146,10 +152,11 @@ class _LogFiles:
         return identities.read(segment.manifest.identity, self._directory)
 
     def _own_salt(self, identity: Identity | None, marked: bytes | None, members: Collection[NodeId]) -> int | None:
-        """Return the salt of the node's own log, or None if it cannot be found.
+        """Return the salt (the random id) of the node's own log, or None if it cannot be found.
 
-        A salt is a candidate if the journal's checksums match it, or if its segments have the marker's identity. If
-        there is no candidate and no marker, ``members`` decide. Raises ``StartupError`` if several candidates remain.
+        A salt is a candidate if the journal's checksums match it, or if its segments have the identity stored in
+        ``log.db``. If there is no candidate and no such identity, ``members`` is used to choose. Raises
+        ``StartupError`` if several candidates remain.
         """
         names = {each.manifest.salt: f"{SEGMENT}{number}" for number, each in self._segments.items()}
         owners = {each.manifest.salt: self._identity_of(each).identity for each in self._segments.values()}
@@ -179,7 +186,7 @@ class _LogFiles:
         return (self._journal or b"")[:size_bytes].ljust(size_bytes, b"\0")
 
     def _why_end_is_unproven(self, data: bytes, salt: int, records: list[Record], found: Mapping[int, Segment]) -> str:
-        """Say why the log may have had more entries than can be read, or return "" if its end is proven."""
+        """Return why the log may have had more entries than can be read, or "" if it is certainly complete."""
         if self._journal is None:
             return "is missing"
         if len(self._journal) != len(data):

@@ -1,8 +1,8 @@
-"""Puts together the newest state that the stopped nodes of one cluster have among them.
+"""Assembles the newest state that can be recovered from the stopped nodes of one cluster.
 
-``dkv restore`` and ``dkv recover`` use it. ``dkv.raft.storage.salvage`` decides which checkpoint and entries each Raft
-group's state is made of. Keys are hashed into *slots*, which move between groups. The *home* group is on every node,
-and holds the *table* that maps slots to groups and groups to nodes.
+``dkv restore`` and ``dkv recover`` use this module. ``dkv.raft.storage.salvage`` decides which checkpoint and entries
+each Raft group's state is made of. Keys are hashed into *slots*, which move between groups. The *home* group is on
+every node, and holds the *table* that maps slots to groups and groups to nodes.
 """
 
 from __future__ import annotations
@@ -29,17 +29,20 @@ from dkv.slots import HOME, SLOTS
 
 
 class Gaps(NamedTuple):
-    """The slots that could not be fully recovered.
+    """The hash slots that could not be fully recovered.
 
-    No node has a whole copy of the ``missing`` slots. The only copy of an ``outdated`` slot is in a replica that no
-    longer received that slot's writes.
+    No node has a complete copy of a ``missing`` slot. The only copy of an ``outdated`` slot is in a replica that had
+    stopped receiving that slot's writes.
     """
 
     missing: list[int]
     outdated: list[int]
 
     def __str__(self) -> str:
-        """Describe the gaps for a message, or return "". Keys hash evenly, so a share of slots is a share of keys."""
+        """Describe the missing and outdated slots for a message, or return "" if there are none.
+
+        Keys hash evenly, so the percentage of slots is given as the percentage of keys.
+        """
         kinds = (("nobody has", self.missing), ("there is only an outdated copy of", self.outdated))
         return ", and ".join(
             f"{text} {100 * len(slots) / SLOTS:.1f} % of the keys ({len(slots)} of {SLOTS} slots)"
@@ -89,10 +92,11 @@ def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Su
 
 
 class Survivors:
-    """The state of a cluster, as far as its stopped ``nodes`` have it.
+    """The state of a cluster, as far as it can be recovered from its stopped ``nodes``.
 
-    For each group, ``choices`` says what its state is made of, and ``newest`` which node has its last entry. ``home``
-    is the home group's state. ``greatest`` is an upper bound of all revisions and fencing tokens that the files show.
+    For each Raft group, ``choices`` says which checkpoint and entries make up its state, and ``newest`` says which node
+    has its last entry. ``home`` is the state of the home group, which every node hosts. ``greatest`` is an upper bound
+    of all revisions and fencing tokens found in the files.
     """
 
     def __init__(self, nodes: list[Stopped], progress: Progress) -> None:
@@ -135,10 +139,10 @@ class Survivors:
         self.members = list({each.identity: each for each in (*members_in(self.home.system), *hints)}.values())
 
     def voters(self, group: GroupId) -> tuple[NodeId, ...]:
-        """Return the group's voters.
+        """Return the Raft group's voters.
 
-        The home group's come from its log. Those of other groups come from the table, which is more current than a
-        replica that has been closed.
+        The voters of the home group come from its log. The voters of other groups come from the shard table, which is
+        more current than a replica that has been closed.
         """
         if group == HOME or (placement := self.table.groups.get(group)) is None:
             return self.choices[group].voters
@@ -160,10 +164,10 @@ class Survivors:
         return counted(blocks, "writing", size_bytes, self._progress)
 
     def _copies(self, group: GroupId) -> list[tuple[Stopped, Copy]]:
-        """Return each node's copy of a group.
+        """Return each node's copy of a Raft group.
 
-        A node that has recorded damage (a ``verdict``) may have a wrong state, so its checkpoints are used only if all
-        copies are on such nodes.
+        A node that has recorded damage (a ``verdict``) may have a wrong state. Its checkpoints are therefore used only
+        if every node with a copy has recorded damage.
         """
         nodes = [node for node in self.nodes if group in node.copies]
         if all(node.verdict for node in nodes):
@@ -235,9 +239,10 @@ class Survivors:
                     self._replicas.append(older)
 
     def _holder(self, slot: int) -> Replica | None:
-        """Return the replica with the newest whole copy of the slot, or None.
+        """Return the replica with the newest complete copy of the slot, or None.
 
-        An empty state of the home group does not count. It owns all slots, but only because that group's data are lost.
+        An empty state of the home group is ignored. It appears to own all slots, but only because that group's data are
+        lost.
         """
         holder = unshard.holder(self._replicas, slot)
         return holder if holder is not None and holder.machine.applied_index else None

@@ -42,15 +42,21 @@ from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
 POLL_INTERVAL_S: Final = 0.05
-"""The pause between two polls of a checkpoint that is being written. It is also the pause between two attempts at a
-backup, in which blocked writes can proceed.
+"""The pause between two polls of a checkpoint that is being written.
+
+It is also the pause between two attempts at a backup, which lets the writes proceed that the backup had blocked.
 """
 ATTEMPTS_MAX: Final = 10
-"""How many times pinning is tried. An attempt fails if slots finish moving between two of its pins, or if a group
-releases the read lock because it takes it for abandoned.
+"""The maximum number of attempts to capture (*pin*) a consistent state of all Raft groups for a backup.
+
+An attempt fails if slots finish moving between the pins of two groups, or if a group releases the backup's read lock
+because it considers the lock abandoned.
 """
 PIN_TIMEOUT_S: Final = 1.5
-"""The timeout for pinning one group, which takes two round trips. It is short because writes are blocked meanwhile."""
+"""The timeout for capturing (*pinning*) one Raft group's state for a backup, which takes two round trips.
+
+It is short because writes are blocked meanwhile.
+"""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 """The timeouts of successive attempts to fetch a chunk from another node. They start short so that a lost message is
 soon requested again, and grow so that a slow disk still gets enough time.
@@ -87,9 +93,10 @@ class Backups:
         Excerpts(self._routing, sharding.host, self._tasks).replace_seed()
 
     async def begin(self, deadline: float) -> Backup:
-        """Pin all groups and return the backup.
+        """Capture the state of all Raft groups, and return the backup.
 
-        Each step's timeout is the time that now remains until ``deadline``. Waiting for a checkpoint may take longer.
+        Each step gets the full time that remains until ``deadline`` at the start of this call. Waiting for a checkpoint
+        may take longer.
         """
         step_s = deadline - self._clock.now()
         for _ in range(ATTEMPTS_MAX):
@@ -137,7 +144,10 @@ class Backups:
     async def _pin_all(
         self, backup: BackupId, nodes: Mapping[GroupId, NodeId], deadline: float
     ) -> dict[GroupId, Pinned]:
-        """Pin all groups at one moment. Raises ``SlotMoved`` unless the pins form a consistent state of all keys."""
+        """Capture (*pin*) the states of all Raft groups at one moment.
+
+        Raises ``SlotMoved`` unless the captured states together form a consistent state of all keys.
+        """
 
         async def pin(group: GroupId, hold: entries.TxnId | None) -> Pinned:
             with suppress(Timeout):

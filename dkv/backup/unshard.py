@@ -40,8 +40,10 @@ from dkv.kv.structs import Group, HorizonBlock
 from dkv.slots import HOME, SLOTS, slot_of
 
 FINISH_GAP: Final = 500_000_000
-"""The offset added to the log index at which ``end_transactions`` finishes prepared transactions. It keeps their writes
-from getting a revision that the old cluster later gave to another value. It is half of ``restore.REVISION_GAP``.
+"""The offset that is added to the log index at which ``end_transactions`` finishes prepared transactions.
+
+It keeps their writes from getting a revision that the old cluster later gave to another value. It is half of
+``restore.REVISION_GAP``.
 """
 
 _decode_ids: Final = msgspec.msgpack.Decoder(Group).decode
@@ -65,7 +67,10 @@ class Replica(NamedTuple):
 
 
 class Endings(NamedTuple):
-    """How many prepared transactions were committed, aborted, or ``doubtful``: perhaps applied in only some groups."""
+    """The numbers of prepared transactions that were committed, were aborted, or are ``doubtful``.
+
+    A doubtful transaction may have been applied in only some of its Raft groups.
+    """
 
     committed: int = 0
     aborted: int = 0
@@ -73,7 +78,9 @@ class Endings(NamedTuple):
 
 
 def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
-    """Return a sort key that is greater for a later owner of the slot, or None if the group lacks some of its keys."""
+    """Return a sort key that is greater for a later owner of the slot, or None if the group lacks some of the slot's
+    keys.
+    """
     if ownership.phase is Phase.DONE or slot not in ownership.slots:
         return (ownership.epoch, 2) if ownership.owned[slot] else None
     if ownership.phase is Phase.ARRIVING or ownership.is_dropping:
@@ -110,13 +117,15 @@ def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
 
 
 def _partial_holders(replicas: Sequence[Replica], slot: int) -> list[Replica]:
-    """Return the replicas that have some of a moving slot's keys, newest first. For slots without a whole copy."""
+    """Return the replicas that have some of a moving slot's keys, newest first. Used if no replica has all of them."""
     moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
     return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
 
 
 def end_transactions(replicas: Sequence[Replica]) -> Endings:
-    """Commit or abort the prepared (undecided) transactions in these states. Mere read locks are skipped."""
+    """Commit or abort the prepared (undecided) transactions in these states. Those that only hold read locks are
+    skipped.
+    """
     pending = {
         txn: record.groups
         for replica in replicas
@@ -245,9 +254,9 @@ class Merge:
     def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
         """Merge the replicas' idempotency ids, keeping the newest up to the limit ``IDS_MAX``.
 
-        The ids come in batches (``Group``, which is not a Raft group). Returns the encoded batches, oldest first, the
-        number of ids, and ``horizon`` (the record of which ids are forgotten) extended to cover the ids left out. The
-        batches get made-up log indexes, which only preserve their order.
+        The ids come in batches (``Group``, which is not a Raft group). Returns three things: the encoded batches,
+        oldest first; the number of ids; and ``horizon``, the record of which ids are forgotten, extended to cover the
+        ids that were left out. The batches get artificial log indexes, which only preserve their order.
         """
         seen: set[Id] = set()
         seen_places: dict[Id, bytes] = {}
@@ -271,10 +280,11 @@ class Merge:
         return kept[::-1], len(seen) + sum(map(len, seen_places.values())), horizon
 
     def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
-        """Yield the replica's idempotency ids that belong in the merged state, newest first, on the home group's clock.
+        """Yield the replica's idempotency ids that belong in the merged state, newest first.
 
-        An id belongs there if its slot is taken from this replica. All ids of the home group are kept, because it also
-        serves locks and prefix deletions, whatever their slots.
+        Their times are converted to the home group's clock. An id belongs in the merged state if its slot is taken from
+        this replica. All ids of the home group are kept, because that group also serves locks and prefix deletions,
+        whatever their slots are.
         """
         is_home = replica.machine is self._home
         shift_ms = self._home.clock_ms - replica.machine.clock_ms

@@ -72,7 +72,7 @@ class Authority:
 
     @property
     def has_issuer_listed(self) -> bool:
-        """Whether ``certificates`` also hold the authority that signed this one."""
+        """Whether ``certificates`` also contains the parent authority that signed this authority's certificate."""
         return len(self._chain) > 1
 
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:

@@ -31,7 +31,9 @@ def backup_commands() -> list[click.Command]:
 
 
 def path_or_pipe(argument: str) -> Path | None:
-    """Return the path, or None for ``-``. It compares the text, because ``Path`` would turn ``./-`` into ``-`` too."""
+    """Return the path, or None for ``-``. The argument is compared as text, because ``Path`` would turn ``./-`` into
+    ``-``.
+    """
     return None if argument == "-" else Path(argument)
 
 

@@ -118,7 +118,7 @@ def _former_hosts(directory: Path, name: str) -> list[str]:
 
 
 def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> tuple[dict[str, Pair], bool]:
-    """Write the nodes' files. Return them, and whether ca.pem also holds a CA above the one that signed."""
+    """Write the nodes' certificates and keys. Return them, and whether ca.pem also has the signing CA's own issuer."""
     from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
 
     now = datetime.now(UTC)

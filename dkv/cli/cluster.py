@@ -61,7 +61,7 @@ def status_rows(answers: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
 
 
 def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the lines below the status table: each node's ``troubles``, and the members' versions if they differ."""
+    """Return the notes below the status table: each node's ``troubles``, and the members' versions if they differ."""
     lines: list[str] = []
     heard: dict[str, str] = {}
     own: dict[str, str] = {}
@@ -91,9 +91,10 @@ def sizes_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
 
 
 def removal_advice(status: Mapping[str, Any], nodes: Mapping[str, Any]) -> list[str]:
-    """Return a line for each dead voter, given one node's ``/status`` and ``/nodes``.
+    """Return a line that advises removal for each dead voter, given one node's ``/status`` and ``/nodes``.
 
-    There is none if the autopilot will remove it once it is replaced, or without a leader, which a removal needs.
+    No advice is given if the autopilot will remove dead voters once they are replaced. Nor is any given without a
+    leader, since a removal needs one.
     """
     if not status.get("leader") or status.get("config", {}).get("cluster_size"):
         return []
@@ -105,7 +106,10 @@ def removal_advice(status: Mapping[str, Any], nodes: Mapping[str, Any]) -> list[
 
 
 def clusters_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the message of the trouble ``clusters_differ``, which no node can see by itself, or None."""
+    """Return the warning ``clusters_differ`` if the nodes belong to different clusters, or else None.
+
+    No single node can detect that by itself.
+    """
     nodes: dict[str, list[str]] = {}
     for answer in answers:
         if cluster := answer.get("cluster"):

@@ -1,6 +1,7 @@
-"""What all client commands of ``dkv`` share: output, options and exit codes.
+"""The output, options and exit codes that all client commands of ``dkv`` share.
 
-Invariants of output: text from users or nodes never controls the terminal, and a failed write is always reported.
+Invariants of output: text from users or nodes never reaches the terminal as control sequences, and a failed write is
+always reported.
 """
 
 from __future__ import annotations
@@ -196,7 +197,7 @@ class _Page(io.StringIO):
 
 
 def fit(widths: Mapping[str, int], room: int) -> tuple[list[str], int]:
-    """Return the columns that fit into ``room``, and the number of blanks between them."""
+    """Return the columns that fit into a width of ``room`` characters, and the number of blanks between them."""
     shown = list(widths)
     while True:
         for gap in (3, 2, 1):
@@ -292,7 +293,7 @@ class Options:
     token: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
     where_else: str = ""
-    """The advice for the case that no node answers."""
+    """The advice that is added to the error message when no node answers."""
 
     def client(self, level: arguments.ReadLevel = "linearizable", retry: Retry | None = None) -> Client:
         return Client(
@@ -300,7 +301,9 @@ class Options:
         )
 
     def bulk_client(self, level: arguments.ReadLevel = "linearizable") -> Client:
-        """Return a client for large replies. Without ``--timeout``, it waits for as long as one keeps arriving."""
+        """Return a client for large replies. Without ``--timeout``, it waits as long as a reply's data keep
+        arriving.
+        """
         client = self.client(level)
         client._pool.follows_progress = self.timeout is None
         return client
@@ -329,7 +332,9 @@ class Options:
 
     @contextmanager
     def changing(self) -> Iterator[Client]:
-        """Provide a client for one change. An interruption is reported as an unknown outcome."""
+        """Provide a client for one write or other change. Ctrl-C during the change is reported as an unknown
+        outcome.
+        """
         with self.client() as client:
             try:
                 yield client
@@ -404,8 +409,8 @@ def client_command(
     """Turn a function into a click command with the common options, which it receives as ``Options``.
 
     A client error ends the command with a message and an exit code. Set ``answers_no`` if the command's exit code 1 is
-    an answer about the data, such as "no value" (see ``exit_code``). A command that waits says in ``timeout_help`` what
-    ``--timeout`` means for it.
+    an answer about the data, such as "no value" (see ``exit_code``). For a command that waits, ``timeout_help`` is the
+    help text that explains what its ``--timeout`` means.
     """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
@@ -463,7 +468,7 @@ def client_command(
 
 
 def _where_else(local: LocalCluster | None) -> str:
-    """Return advice for a user who found nothing at the default address."""
+    """Return advice for a user whose command found no node at the default address."""
     if local is None:
         return " A dkv serve without --rest is at --nodes 127.0.0.1:30000."
     if local.has_default_ports:
@@ -494,9 +499,9 @@ def complain(sentence: str) -> None:
 def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
     """Return the exit code for an error. An outage never gets code 1, which scripts read as "not found".
 
-    An *outage* is an error that a retry may get past, or a reply that is not from dkv, such as a proxy's 502. A full
-    disk or store normally gets code 1, as a refusal. But with ``answers_no`` it counts as an outage, because for such
-    commands 1 is an answer about the data, such as "no value".
+    An *outage* is an error that a retry may avoid, or a reply that is not from dkv, such as a proxy's 502. A full disk
+    or store normally counts as a refusal, with code 1. With ``answers_no`` it counts as an outage instead, because such
+    a command uses code 1 for an answer about the data, such as "no value".
     """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN

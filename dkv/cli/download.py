@@ -43,13 +43,14 @@ from dkv.runtime.certificates import explain
 from dkv.runtime.files import OS_FILES
 
 SILENCE_S: Final = 2.0
-"""After this long without data, a request for the node's status checks that it is still alive. A node that is only busy
-writing a checkpoint answers that request.
+"""After this long without data, the download requests the node's status to check that the node is still alive.
+
+A node that is only busy writing a checkpoint answers that request.
 """
 
 ROUNDS: Final = 3
 PAUSE_S: Final = 1.0
-"""Each node is tried ``ROUNDS`` times, with this pause between rounds, which together outlast an election."""
+"""Each node is tried ``ROUNDS`` times, with this pause between rounds. All rounds together outlast an election."""
 
 REFUSAL_BYTES_MAX: Final = 64 * 1024
 """How many bytes of an error reply are read at most. A real one has only a few sentences."""
@@ -64,8 +65,10 @@ class Unsaved(Exception):
 def candidates(given: list[str], nodes: Any) -> list[str]:
     """Return the addresses to ask for a backup, in order. ``nodes`` is the reply of ``/nodes``.
 
-    Followers come first, because sending a backup slows a leader's writes. But if none of the addresses ``given`` by
-    the user has a member's port, they are taken for a proxy and come first, because the members may be unreachable.
+    Followers come first, because sending a backup slows a leader's writes.
+
+    If none of the addresses ``given`` by the user has a member's port, they are assumed to be proxies. They then come
+    before all members, because the members may be unreachable.
     """
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]

@@ -1,6 +1,7 @@
-"""The ``Exporter`` of ``dkv export`` scans a snapshot in pages whose size and timeout follow the throughput.
+"""The ``Exporter`` of ``dkv export`` scans a snapshot in pages, adapting their size and timeout to the throughput.
 
-A node of a sharded cluster may fetch a page from other nodes. If their link is slow, the client sees no progress.
+A node of a sharded cluster may have to fetch a page from other nodes. If the link between the nodes is slow, the client
+sees no progress in the meantime.
 """
 
 from __future__ import annotations
@@ -21,11 +22,18 @@ from dkv.runtime.daemon_thread import in_thread
 from dkv.runtime.transfer_window import TransferWindow
 
 PAGE_KEYS_MIN: Final = 8
-"""A large export's first page, and its smallest. On a fast link, the eighth page has the full size."""
+"""The number of keys in a large export's first page, which is also the minimum for later pages.
+
+On a fast link, the eighth page reaches the full size.
+"""
 
 
 class Exporter:
-    """With ``allows_slow_link``, pages get a long timeout once one has timed out at a node that still answers."""
+    """Scans the keys for ``dkv export``, in pages whose size adapts to the throughput.
+
+    With ``allows_slow_link``, if a page times out while its node still answers, that page and all later ones get a long
+    timeout.
+    """
 
     def __init__(self, client: Client, *, allows_slow_link: bool) -> None:
         self._client = client
@@ -40,7 +48,10 @@ class Exporter:
         yield from self._client._scan(paging, self._fetch_and_resize)
 
     def _has_few_keys(self, prefix: str) -> bool:
-        """Whether the export may fit into one page. That needs no snapshot, which a slow reader could outlast."""
+        """Whether the export has few enough keys that it may fit into one page.
+
+        A single page needs no snapshot, which could expire while a slow consumer reads the output.
+        """
         names = Paging(prefix, "", None, PAGE_KEYS_MAX, snapshot=False, convert=key_of, keys_only=True)
         return self._fetch(names).value.next is None
 
@@ -56,7 +67,9 @@ class Exporter:
         return done
 
     def _fetch_full_page(self, paging: Paging[Any]) -> Done[Page] | None:
-        """Return None if it outlasts the timeout that the user gave, which smaller pages may not."""
+        """Fetch a page of the maximum size. Return None if the user's timeout expires, since smaller pages
+        may succeed.
+        """
         paging.resize(PAGE_KEYS_MAX)
         try:
             return self._fetch(paging)
@@ -76,7 +89,9 @@ class Exporter:
         return self._fetch_with_long_timeout(paging)
 
     def _may_be_fetching(self, node: str | None) -> bool:
-        """Whether a late page may be crossing a link between nodes. ``node`` is None for the first page."""
+        """Whether a page that has timed out may still be in transfer between nodes. ``node`` is None for the first
+        page.
+        """
         if node is not None and not self._client._session.nodes.routes.is_sharded:
             return False
         return slow_requests.check_alive(self._client, node, CHECK_INTERVAL_S) is None

@@ -14,7 +14,10 @@ LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for one line. The largest value takes 12 MiB of JSON if every character is escaped."""
 
 SAMPLE_BYTES: Final = 64 * 1024
-"""How many bytes of a file are searched for the patterns of another format. They occur before its first value."""
+"""How many bytes at the start of a file are searched for signs of another format.
+
+These signs occur before the file's first value.
+"""
 
 _TO_LINE: Final = 'val: (.value // ""), encoding: "base64", type: "text"'
 FROM_ETCD: Final = f".kvs[] | {{key: (.key | @base64d), {_TO_LINE}}}"

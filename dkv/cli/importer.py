@@ -3,9 +3,9 @@
 Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
 of a key wins, and an interrupted import can be resumed from one line with the same result.
 
-A file that fits into one batch is sent as one, and so is atomic. Otherwise the bytes in flight follow the link's
-throughput. By default a batch gets a long timeout (``slow_requests``). Behind a load balancer it is sent again if it
-takes much longer than the one before.
+A file that fits into one batch is sent as one batch, and so is imported atomically. Otherwise the number of bytes in
+flight adapts to the link's throughput. By default a batch gets a long timeout (``slow_requests``). Behind a load
+balancer, a batch is sent again if it takes much longer than the previous batch.
 """
 
 from __future__ import annotations
@@ -53,14 +53,19 @@ BATCH_BYTES_MAX: Final = 1024 * 1024
 """The size limit for the lines of one batch: a node's limit, minus room for the request's JSON."""
 
 BUSY_S_MAX: Final = 120.0
-"""For how long one batch may be refused as ``BUSY``. An import outlasts another program's burst, but does not hang."""
+"""How long a batch that is refused as ``BUSY`` is retried.
+
+That is long enough to outlast another program's burst of requests, but keeps the import from hanging.
+"""
 
 IN_FLIGHT_MAX: Final = 4
 """How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
 
 WINDOW_BYTES_MIN: Final = 4 * 1024
-"""The bytes in flight at first, and at least. A longer line is sent alone. Their time counts as the latency, so it must
-be short even if a leader sends them to four followers over one link of 1 Mbit/s.
+"""The initial and minimum number of bytes in flight. A line that is longer than this is sent alone.
+
+The time that these bytes take is used as the link's latency. So it must be short even if a leader sends them to four
+followers over one link of 1 Mbit/s.
 """
 
 SMALL_BATCH_BYTES: Final = 32 * 1024
@@ -68,10 +73,13 @@ SMALL_BATCH_BYTES: Final = 32 * 1024
 
 HEDGE_S_MIN: Final = TIMEOUT_S / 2
 HEDGE_FACTOR: Final = 3
-"""A batch is sent again after this multiple of its expected time, but no sooner than with the usual timeout."""
+"""An unanswered batch is sent again after this multiple of its expected duration.
+
+It is never sent again sooner than ``HEDGE_S_MIN``, as it would be with the usual timeout.
+"""
 
 SLOWEST_BYTES_PER_S: Final = 2 * BATCH_BYTES_MAX / SLOW_TIMEOUT_S
-"""The throughput at which the largest batch takes all of an attempt's time."""
+"""The lowest supported throughput. At this rate, the largest batch uses up the whole timeout of one attempt."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
@@ -106,8 +114,9 @@ Answers = list[Answer | DkvError]
 class _Batch:
     """Lines that are sent in one request.
 
-    ``is_risky`` means that a node might refuse one of them. No other batch is in flight together with such a batch, so
-    that no later line is stored if it is refused. ``window_bytes`` is the window with which the batch was sent.
+    ``is_risky`` means that a node might refuse one of the lines. No other batch is in flight together with a risky
+    batch, so that no later line is stored if it is refused. ``window_bytes`` is the limit on the bytes in flight at the
+    time when the batch was sent.
     """
 
     numbers: list[int] = field(default_factory=list)
@@ -125,8 +134,9 @@ class _Batch:
 class Importer:
     """Imports one file. All lines before ``next_line`` are done.
 
-    Without ``allows_slow_link``, each batch has the client's timeout. A whole file is the exception, because it cannot
-    be divided for a slow link: the client's timeout then applies to the checks that the cluster still answers.
+    Without ``allows_slow_link``, each batch has the client's timeout. The exception is a file that is sent as a single
+    batch, because it cannot be divided to suit a slow link. The client's timeout then applies only to the checks that
+    the cluster still answers.
     """
 
     def __init__(self, client: Client, *, keep: bool, first: int, allows_slow_link: bool = False) -> None:
@@ -164,7 +174,9 @@ class Importer:
         return _Batch(list(range(first, first + len(raws))), commands, keys, size_bytes=sum(map(len, raws)))
 
     def _batch(self, first: int, raws: list[bytes]) -> _Batch:
-        """Build a batch from any lines. At an invalid one, store those before it and raise ``BadRequest``."""
+        """Build a batch from lines of any form. At an invalid line, store the lines before it and raise
+        ``BadRequest``.
+        """
         batch = _Batch(size_bytes=sum(map(len, raws)))
         for number, marked in enumerate(raws, first):
             raw = marked.removeprefix(BOM_UTF8)  # On any line, since files may have been concatenated.
@@ -241,9 +253,10 @@ class Importer:
         batch.answers = in_thread(lambda: self._ask_timed(batch))
 
     def _find_leader(self, batch: _Batch) -> None:
-        """Send a small transaction with the usual timeout, so that the batch does not cross a slow link to a follower.
+        """Find the leader with a small transaction, so that the batch is not sent over a slow link to a follower.
 
-        It only reads the batch's first key, which the token must allow anyway, and asks for no reply.
+        The transaction has the usual timeout. It only reads the batch's first key, which the token must allow anyway,
+        and asks for no values in the reply.
         """
         probe = calls.sets_in_txn([{"cmd": "get", "key": batch.commands[0]["key"]}], _new_id())
         try:
@@ -255,7 +268,9 @@ class Importer:
             raise
 
     def _hedge_s(self, batch: _Batch) -> float:
-        """Return after what time without an answer a frozen node is likelier than a slow link."""
+        """Return how long to wait for an answer before resending, because a frozen node is then likelier than a slow
+        link.
+        """
         hedge_s = self._in_flight_bytes() / SLOWEST_BYTES_PER_S
         if (last := self._last_confirmed) is not None:
             expected_s = last.took_s * max(1.0, batch.size_bytes / last.size_bytes)
@@ -276,7 +291,7 @@ class Importer:
         return answers
 
     def _run(self, batch: _Batch, call: calls.Call[Answers]) -> Answers:
-        """Make a call for the batch, and again while the cluster is too busy to take it."""
+        """Run ``call`` for the batch, and retry it for up to ``BUSY_S_MAX`` while the cluster refuses it as busy."""
         until = time.monotonic() + BUSY_S_MAX
         timeout_s = None
         if batch.has_long_timeout:
@@ -384,7 +399,7 @@ def _portions(file: BinaryIO, first: int, window: TransferWindow) -> Iterator[tu
 
 
 def _read_one_batch(lines: Iterator[bytes]) -> tuple[list[bytes], bool]:
-    """Read until the lines end or exceed a batch. Return them, and whether they fit."""
+    """Read lines until they end or exceed the limits of one batch. Return the lines, and whether they fit into one."""
     raws: list[bytes] = []
     size_bytes = 0
     records = 0

@@ -1,8 +1,9 @@
 """Finds the cluster that ``dkv-harness up`` runs in the run directory, for a command that was given no ``--nodes``.
 
-Only the directory's files are read, so the testbed need not be importable. Anything unexpected counts as no cluster.
+Only the directory's files are read, so the testbed need not be importable. Anything unexpected is treated as if there
+were no cluster.
 
-A directory counts only while its cluster runs, and only if no other user can have written it. Otherwise a folder that
+A directory is used only while its cluster runs, and only if no other user can have written it. Otherwise a folder that
 was left in ``/tmp``, or came with a checkout, could send the user's token and values to any address.
 """
 
@@ -18,7 +19,9 @@ import msgspec
 from dkv.client.kernel.nodes import parse_address
 
 ROSTER_BYTES_MAX = 1024 * 1024
-"""The roster of the largest cluster, with 99 nodes, has less than a tenth of this."""
+"""The size limit for the testbed's file that lists the nodes. With the maximum of 99 nodes, it has under a tenth of
+this.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,11 +33,11 @@ class LocalCluster:
     token_file: str | None
     tls_ca: str | None
     has_default_ports: bool
-    """Whether it was started without a port offset. Its first node, n1, may have left since."""
+    """Whether the cluster was started without a port offset. Even then, its first node, n1, may have left since."""
 
     @property
     def export(self) -> str:
-        """The shell command after which ``dkv`` reaches this cluster from any folder."""
+        """The shell ``export`` command that lets ``dkv`` reach this cluster from any folder."""
         import shlex  # Imported late, so that commands start faster.
 
         values = {"DKV_NODES": ",".join(self.addresses), "DKV_TLS_CA": self.tls_ca, "DKV_TOKEN_FILE": self.token_file}
@@ -65,13 +68,15 @@ def find_local_cluster() -> LocalCluster | None:
 
 
 def _is_own(path: Path) -> bool:
-    """Whether the path is this user's, and not everybody may write it. A group may, as under the umask 002."""
+    """Whether the current user owns the path, and it is not world-writable. Group write access (umask 002) is
+    allowed.
+    """
     found = path.stat()
     return os.name == "posix" and found.st_uid == os.geteuid() and not found.st_mode & stat.S_IWOTH
 
 
 def _is_held(lock: Path) -> bool:
-    """Whether a process holds this lock, as the parent of the nodes does for as long as it lives."""
+    """Whether a process holds this file lock. The testbed's parent process of the nodes holds it as long as it runs."""
     import fcntl  # Imported late: Windows has none, and no testbed either.
 
     descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)

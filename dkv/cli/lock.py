@@ -59,7 +59,7 @@ the TTL if that is shorter.
 NOT_EXECUTABLE = 126
 NOT_FOUND = 127
 BY_SIGNAL = 128
-"""``NOT_EXECUTABLE``, ``NOT_FOUND`` and this are a shell's exit codes. The signal's number is added to this one."""
+"""The exit codes that a shell uses: ``NOT_EXECUTABLE``, ``NOT_FOUND``, and ``BY_SIGNAL`` plus a signal's number."""
 
 TOKEN = "DKV_LOCK_TOKEN"
 NAME = "DKV_LOCK_NAME"
@@ -116,7 +116,7 @@ def lock_command(
 
 @contextmanager
 def _advising_wait() -> Iterator[None]:
-    """Make ``Locked`` name this command's option, and not the Python client's argument."""
+    """Rewrite the advice in a ``Locked`` error, so that it names ``--wait`` instead of the Python client's argument."""
     try:
         yield
     except Locked as error:
@@ -258,9 +258,9 @@ class Run:
                 self._channel.socket.shutdown(socket.SHUT_WR)
 
     def _pass_on(self, number: int) -> None:
-        """Pass a signal to the command, and to its descendants too unless standard input is a terminal.
+        """Pass a signal to the command. Unless standard input is a terminal, pass it to the command's descendants too.
 
-        A signal that the terminal has already sent to the command is not repeated.
+        A signal that the terminal has already sent to the command is not sent again.
         """
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
@@ -285,7 +285,10 @@ def _foreground() -> int | None:
 
 @contextmanager
 def _signals_to(take: Callable[[int], None]) -> Iterator[None]:
-    """Make ``take`` the handler of ``PASSED_ON``. An ignored SIGHUP (``nohup``) stays ignored, also for the command."""
+    """Make ``take`` the handler of the signals in ``PASSED_ON`` while the ``with`` block runs.
+
+    If SIGHUP is ignored, as under ``nohup``, it stays ignored, in the command too.
+    """
     heard = [each for each in PASSED_ON if each != signal.SIGHUP or signal.getsignal(each) is not signal.SIG_IGN]
     before = {number: signal.signal(number, lambda number, frame: take(number)) for number in heard}
     try:

@@ -45,8 +45,9 @@ keeps running.
 
 EXIT_POLL_INTERVAL_S: Final = 0.01
 KILL_ROUNDS_MAX: Final = 200
-"""How often SIGKILL is sent to all descendants at most. It is repeated because a process may fork meanwhile. A process
-that survives all rounds is stuck in the kernel.
+"""The maximum number of times that SIGKILL is sent to all descendants.
+
+It is repeated because a process may fork meanwhile. A process that survives all rounds is stuck in the kernel.
 """
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -71,7 +72,9 @@ def adopt_orphans() -> None:
 
 
 def signal_descendants(number: int) -> int:
-    """Signal all living descendants, and return their number. Signal 0 only counts them."""
+    """Send the signal ``number`` to all living descendants, and return how many there were. Signal 0 only
+    counts them.
+    """
     count = 0
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.Error, OSError):  # It has ended, or runs as another user.

@@ -25,8 +25,8 @@ class _Program(CommandsByTask):
     def invoke(self, context: click.Context) -> Any:
         """Run a command, and turn Ctrl-C into a message and an exit code.
 
-        A Ctrl-C that gets this far has changed nothing: an interrupted write is reported earlier, as an unknown
-        outcome.
+        If a Ctrl-C reaches this method, the command has changed nothing. An interrupted write is caught earlier, and
+        reported as an unknown outcome.
         """
         try:
             return super().invoke(context)
@@ -52,7 +52,9 @@ class _Serve(click.Command):
 
 
 def _key_commands() -> dict[str, click.Command]:
-    """The commands that scripts run in loops. They do not wait for the imports of all the others."""
+    """Return the commands for single keys. Scripts run them in loops, so they load without importing the other
+    commands.
+    """
     from dkv.cli.keys import key_commands
 
     return {command.name or "": command for command in key_commands()}

@@ -1,6 +1,7 @@
-"""Tells the options of ``dkv`` from a user's own words that begin with a dash: keys, values, and a command's flags.
+"""Distinguishes the options of ``dkv`` from arguments that begin with a dash: keys, values, and another program's
+flags.
 
-Invariant: a command never prints its help and exits 0 where ``-h`` may have been one of several arguments.
+Invariant: a command never prints its help and exits with 0 if ``-h`` may have been meant as one of several arguments.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import click
 
 
 class TakesData(click.Command):
-    """A command that refuses ``-h`` and ``--help`` where a script may have meant them as a further argument."""
+    """A command that rejects ``-h`` and ``--help`` as an error where a script may have meant them as a key or value."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         values, _, given = self.make_parser(context).parse_args([*args])
@@ -25,7 +26,9 @@ class TakesData(click.Command):
         return super().parse_args(context, args)
 
     def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
-        """Whether some arguments were given, and another is missing."""
+        """Whether ``-h`` may have been meant as an argument, because some arguments were given and another is
+        missing.
+        """
         arguments = [values.get(each.name or "") for each in self.params if isinstance(each, click.Argument)]
         are_given = [isinstance(value, str | tuple) and value != () for value in arguments]
         return any(are_given) and not all(are_given)
@@ -37,7 +40,11 @@ class TakesNegativeNumbers(TakesData):
     _NEGATIVE = re.compile(r"-(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
-        """Parse once without these numbers, which refuses a mistyped flag, and then let unknown options pass."""
+        """Parse the arguments twice, so that negative numbers are accepted and mistyped flags are still rejected.
+
+        The first pass replaces negative numbers by 0, and fails on any unknown option. The second pass keeps the
+        numbers, and lets unknown options through as arguments.
+        """
         try:
             self.make_parser(context).parse_args(["0" if self._NEGATIVE.fullmatch(word) else word for word in args])
         except click.NoSuchOption as error:
@@ -48,10 +55,11 @@ class TakesNegativeNumbers(TakesData):
 
 
 class RunsCommand(TakesData):
-    """A command whose arguments are a name and another program's command, which gets all its words or does not run.
+    """A command whose arguments are a name and another program's command line.
 
-    An option after that command's first word may be meant for either program, so it needs ``--``. That may stand
-    before the first word or right after it. A later one may be the command's own, as in ``git log -- file``.
+    The other program gets all of its arguments, or is not run. An option after the program's name could be meant for
+    dkv or for the program, so it requires ``--``. The ``--`` may come before the program's name or right after it. A
+    later ``--`` may belong to the program itself, as in ``git log -- file``.
     """
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
@@ -74,7 +82,7 @@ class RunsCommand(TakesData):
         return super().parse_args(context, args)
 
     def _split_options(self, command: list[str]) -> tuple[list[str], list[str]]:
-        """Return the words of ``command`` that can be dkv's options or their values, and the other words."""
+        """Split ``command`` into the arguments that could be dkv's options or their values, and all other arguments."""
         with_value = self._option_names(are_flags=False)
         flags = self._option_names(are_flags=True)
         ours: list[str] = []
@@ -96,12 +104,14 @@ class RunsCommand(TakesData):
         return {name for option in options if option.is_flag == are_flags for name in option.opts}
 
     def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
-        """Whether ``-h`` may be the name. It is no program, so after the name it asks for help."""
+        """Whether ``-h`` may have been meant as the name. After the name it asks for help, since no program is called
+        ``-h``.
+        """
         name = values.get("name")
         return isinstance(name, str) and not {"-h", "--help"}.isdisjoint(args[: args.index(name)])
 
     def _start_of_command(self, args: list[str]) -> int:
-        """Return the place of the second argument, or the end of ``args`` if ``--`` comes first."""
+        """Return the index of the second positional argument, or the length of ``args`` if ``--`` comes before it."""
         with_value = self._option_names(are_flags=False)
         has_name = False
         words = enumerate(args)

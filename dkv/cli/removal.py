@@ -1,6 +1,7 @@
 """Lets ``dkv leave`` and ``dkv remove`` wait for as long as the node's replicas keep moving to other nodes.
 
-A request has a fixed timeout, but the moves outlast it. So the command asks again if they have made progress meanwhile.
+A request has a fixed timeout, and the moves can take longer. So after a timeout, the command sends the request again if
+the moves have made progress meanwhile.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class Removal:
     def run(self, request: Callable[[float], Any], success: Any) -> Any:
         """Call ``request(timeout_s)`` until it succeeds, and return its reply. Raises ``DkvError``.
 
-        Return ``success`` if an attempt removed the node just as it timed out.
+        If an attempt timed out but did remove the node, the value ``success`` is returned instead.
         """
         timeout_s = self._deadline.timeout_s
         began_at = time.monotonic()
@@ -65,7 +66,9 @@ class Removal:
             timeout_s = max(self._deadline.ends_at - time.monotonic(), POLL_S)
 
     def _prepare_retry(self, error: DkvError) -> bool:
-        """Return whether another request can succeed. A node that has won an election meanwhile must hand over."""
+        """Return whether a retry can succeed. If the node to remove has become the leader, transfer its leadership
+        first.
+        """
         if not isinstance(error, MembershipRefused):
             return error.outcome is Outcome.UNKNOWN or error.retryable
         with suppress(DkvError), self._client() as client:

@@ -20,22 +20,32 @@ from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
 from dkv.runtime.daemon_thread import in_thread
 
 SLOW_TIMEOUT_S: Final = 120.0
-"""The timeout of a batch or page while the cluster answers. An attempt gets half, the most that a node allows."""
+"""The timeout of an import's batch or an export's page, as long as the cluster still answers checks.
+
+One attempt gets half of it, which is the maximum timeout that a node accepts.
+"""
 
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
-"""The checks while a request is late. They notice a cluster that hangs within a command's usual timeout."""
+"""The interval and timeout of the liveness checks that are sent while a request is late.
+
+Together they detect a hung cluster within a command's usual timeout.
+"""
 
 ELECTION_POLL_S: Final = 0.2
-"""How often a check asks again while a group has no leader: a few times in an election."""
+"""The interval at which a liveness check polls while a Raft group has no leader. It polls a few times per election."""
 
 PROGRESS_BYTES_MIN: Final = 16 * 1024
-"""A request that transfers this much in one interval makes progress. It is more than a TLS handshake and a check."""
+"""A request counts as making progress if it transfers this many bytes in one check interval.
+
+That is more than a TLS handshake and a liveness check transfer.
+"""
 
 
 def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:
-    """Ask ``node``, or any if that is None. Return an error if it is silent, or if a Raft group has neither a leader
-    nor a majority.
+    """Check that the cluster still answers, by asking ``node``, or any node if that is None.
+
+    Return an error if the node does not answer, or if a Raft group has neither a leader nor a majority.
     """
     try:
         client._run(calls.leader(), node, timeout_s)
@@ -52,7 +62,9 @@ def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError 
 
 
 def _check_groups(client: Client, node: str | None, timeout_s: float) -> NoLeader | None:
-    """Return an error if a group with keys has no leader for ``timeout_s``, and then no majority either."""
+    """Return an error if a Raft group that holds keys stays without a leader for ``timeout_s``, and lacks a
+    majority.
+    """
     deadline = time.monotonic() + timeout_s
     with suppress(DkvError):
         while (groups := _leaderless_groups(client, node)) and time.monotonic() < deadline:
@@ -90,9 +102,10 @@ def wait_while_alive(
     is_at_leader: bool = False,
     timeout_s: float = CHECK_TIMEOUT_S,
 ) -> None:
-    """Wait until ``request`` has ended. Raises the error of a check that fails before that, in ``timeout_s``.
+    """Wait until ``request`` has ended, and check meanwhile that the cluster still answers.
 
-    An error is ignored if a transfer made progress, as the check may have waited behind it.
+    Each check has the timeout ``timeout_s``. If a check fails, its error is raised. The error is ignored if a transfer
+    made progress during the check, since the check may have waited behind that transfer.
     """
     while wait([request], CHECK_INTERVAL_S).not_done:
         error, has_progress = _check_beside_transfer(client, node, timeout_s)
@@ -105,7 +118,10 @@ def wait_while_alive(
 
 
 def _check_link_to_leader(client: Client) -> None:
-    """Have a follower forward the open writes if the leader is silent. Their own timeout would take half a minute."""
+    """Mark the leader as unreachable if it does not answer, so that the open writes are resent through a follower.
+
+    Waiting for the writes' own timeout would take half a minute.
+    """
     leader = client._run(calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
     try:
         client._run(calls.leader(), leader, CHECK_TIMEOUT_S / 2)
@@ -129,5 +145,8 @@ def _check_beside_transfer(client: Client, node: str | None, timeout_s: float) -
 
 
 def _transferred_bytes(client: Client) -> dict[tuple[Connection, int], int]:
-    """Return the bytes of each open request's connection. A retry has a new key, because it is no progress."""
+    """Return the bytes transferred on each open request's connection, keyed by the connection and its request count.
+
+    A retry thus gets a new key, so that its bytes do not count as progress.
+    """
     return {(each, each.request_count): each.transferred_bytes() for each in client._pool.busy_connections()}

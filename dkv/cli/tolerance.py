@@ -1,10 +1,11 @@
 """Reports how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv shards``.
 
 The number holds for any choice of nodes: each Raft group keeps a majority whose members all reach each other. It is not
-enough that one of them reaches the rest, because that one cannot be elected if its log is behind.
+enough that one member reaches the rest, because that member cannot be elected if its log is behind.
 
-``docs/deploy/roll-out.sh`` reads the sentence, also in its earlier versions. It evicts a node that is named between
-"does not reach" and the first ", and", and one with which the sentence begins as "falling behind".
+``docs/deploy/roll-out.sh`` parses the message, in its earlier wordings too. The script evicts a node that is named
+between "does not reach" and the first ", and". It also evicts a node if the message begins by saying that this node is
+"falling behind".
 """
 
 from __future__ import annotations
@@ -21,21 +22,23 @@ Link = tuple[str, str]
 
 
 class _Faults(NamedTuple):
-    """What is wrong with the voters, as far as the node that was asked can tell."""
+    """The failures among the voters, as far as the node that was queried can tell."""
 
     down: set[str]
-    """That node does not reach them, and nothing shows that they are running."""
+    """The voters that the queried node cannot reach, and for which nothing shows that they are running."""
     unreported: set[str]
-    """The others whose report has not arrived, so that their links are unknown."""
+    """The voters that are not ``down``, but whose report has not arrived, so that the state of their links is
+    unknown.
+    """
     cuts: set[Link]
     """The links between running voters that are down in either direction."""
 
 
 def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
-    """Return a sentence on how many nodes can be lost, given the replies of ``/nodes`` and ``/v1/shards?figures``.
+    """Return a message on how many nodes can be lost, given the replies of ``/nodes`` and ``/v1/shards?figures``.
 
-    The Raft group with the fewest spare voters decides. Voters that are unreachable, do not answer or are falling
-    behind count as lost, and so does one end of each link that is down.
+    The number is that of the Raft group with the fewest spare voters. Voters that are unreachable, do not answer or are
+    falling behind count as lost. So does one end of each link that is down.
     """
     faults = _faults(nodes, table)
     running = set(nodes["voters"]) - faults.down
@@ -59,7 +62,9 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
 
 
 def _voters(group: Mapping[str, Any]) -> list[str]:
-    """Return the voters that the group's leader reports, or else those from before any change that is in progress."""
+    """Return a Raft group's voters as its leader reports them, or else the voters before any change that is in
+    progress.
+    """
     staying = [node for node in group["replicas"] if node not in group.get("adding", ())]
     return group.get("voters") or [*staying, *group.get("removing", ())]
 
@@ -79,9 +84,9 @@ def _faults(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> _Faults:
 
 
 def _spare(majority: int, alive: set[str], doubtful: set[str], cuts: set[Link]) -> int:
-    """Return how many of a group's ``alive`` voters may fail, or -1 if none of them reaches a majority.
+    """Return how many of a Raft group's ``alive`` voters may still fail, or -1 if none of them reaches a majority.
 
-    The ``doubtful`` voters may still vote, so the majority is not lost by them.
+    The ``doubtful`` voters do not count as spare. But they may still vote, so they never cause the result -1.
     """
     cut_counts = _cut_counts(alive, cuts)
     if all(len(alive) - cut_counts[node] < majority for node in alive):
@@ -101,7 +106,10 @@ def _cut_counts(nodes: set[str], cuts: set[Link]) -> Counter[str]:
 
 
 def _losses(witness: str, faults: _Faults, stragglers: set[str]) -> str:
-    """Return the beginning of the sentence, which says what counts as lost. Scripts depend on the clauses' order."""
+    """Return the beginning of the fault tolerance message, which lists the nodes and links that count as lost.
+
+    Scripts depend on the order of its clauses.
+    """
     clauses = []
     if faults.down:
         clauses.append(f"{witness} does not reach {', '.join(sorted(faults.down))}")
@@ -121,9 +129,9 @@ def _with_verb(subjects: Collection[str], singular: str, plural: str) -> str:
 
 
 def ask_tolerance(client: Client) -> str:
-    """Ask the cluster, and return the sentence of ``tolerance``.
+    """Query the cluster, and return the message that says how many more nodes it can lose (see ``tolerance``).
 
-    An error is returned as a sentence too, so that the command does not fail after it has printed its main output.
+    An error is returned as a message too, so that the command does not fail after it has printed its main output.
     """
     try:
         nodes = client.nodes()

@@ -1,7 +1,8 @@
 """Chooses the node whose view of the cluster a command shows.
 
-A node that is cut off knows no leader while the others serve. Its view could lead an operator to recover a cluster that
-is well, so a command prefers another node, and otherwise says whose view it shows.
+A node that is cut off knows no leader, although the other nodes keep serving. Its view could lead an operator to run a
+recovery on a healthy cluster. So a command prefers a node that knows a leader, and otherwise says which node's view it
+shows.
 """
 
 from __future__ import annotations
@@ -21,23 +22,26 @@ from dkv.errors import DkvError
 from dkv.notation import quoted
 
 ASK_S: Final = 1.0
-"""How long a node may take to say whether it hears a leader. A frozen node delays the command by this much."""
+"""The timeout for asking a node whether it knows a leader. A frozen node delays the command by this much."""
 
 THREADS_MAX: Final = 32
-"""How many nodes are asked at once: all, in any usual cluster."""
+"""The maximum number of nodes that are queried at once. In a cluster of a usual size, that is all of them."""
 
 
 def rank(status: Mapping[str, Any]) -> tuple[bool, bool, int, bool]:
-    """The key by which the best informed of several ``/status`` sorts last.
+    """Return a sort key for a ``/status`` reply, by which the most up-to-date node sorts last.
 
-    A deposed leader has an older term. A restored node that yields leads only its own cluster, which serves nothing.
+    A deposed leader sorts earlier because its term is older. A restored node that yields to another cluster
+    (``yields_to``) sorts earlier too: it leads only its own cluster, which serves nothing.
     """
     serves = bool(status) and not status.get("restore", {}).get("yields_to")
     return serves, bool(status.get("leader")), status.get("term", 0), status.get("role") == "leader"
 
 
 def informed_client(options: Options) -> Client:
-    """Return a client of the best informed of ``--nodes``, or of all of them if that one hears no leader."""
+    """Return a client for the most up-to-date node among ``--nodes``, or for all of them if that node knows
+    no leader.
+    """
     if len(options.nodes) == 1:
         return options.client()
     statuses = ask_statuses(options, options.nodes)
@@ -52,7 +56,10 @@ def ask_statuses(options: Options, addresses: Sequence[str]) -> dict[str, dict[s
 
 
 def _status(options: Options, node: str) -> dict[str, Any]:
-    """Return the node's ``/status``, or nothing. If all nodes fail, the command's own request reports why."""
+    """Return the node's ``/status``, or an empty dict after an error.
+
+    If all nodes fail, the command's own request reports the reason later.
+    """
     brief = replace(options, nodes=[node], timeout=min(ASK_S, options.timeout or ASK_S))
     try:
         with brief.client(retry=Retry(max_attempts=1)) as client:
@@ -62,7 +69,7 @@ def _status(options: Options, node: str) -> dict[str, Any]:
 
 
 def warn_of_view(name: str) -> None:
-    """Say that the output comes from the node ``name``, which hears no leader."""
+    """Warn that the output is the view of the node ``name``, which knows no leader."""
     click.echo(
         f"dkv: this is the view of {quoted(name)}, which has no leader. Other nodes may still serve: ask each of them "
         "before you conclude that the majority is lost.",

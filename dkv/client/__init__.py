@@ -167,7 +167,10 @@ _MOVED = {
     "watch_sync": "watches",
     "watching": "watches",
 }
-"""The modules that defined public names in 0.9, with their present folders. Programs and pickles use the old paths."""
+"""Maps each module that defined public names in version 0.9 to the subpackage that now contains it.
+
+Existing programs and pickles still use the old import paths.
+"""
 
 for _name, _folder in _MOVED.items():
     globals()[_name] = sys.modules[f"{__name__}.{_name}"] = import_module(f"{__name__}.{_folder}.{_name}")

@@ -12,11 +12,14 @@ from dkv.protocol.auth import first_token_in
 from dkv.runtime.user_files import expand_home
 
 TOKEN_FILE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""How much of a token file is read, lest a wrong path such as a device fill the memory."""
+"""The most bytes that are read from a token file, so that a wrong path, such as a device, cannot fill the memory."""
 
 
 class FileToken(str):
-    """An access token that knows its file. It is text, so that it passes through ``token=`` and through a pickle."""
+    """An access token that remembers the path of its file.
+
+    It is a ``str``, so it can be passed as ``token=`` and can be pickled.
+    """
 
     path: str
 
@@ -32,18 +35,26 @@ def read_token(path: str) -> FileToken:
 
 
 class Access:
-    """The present ``token``, and the ``headers`` that carry it. Those change in place, for probes and watches too."""
+    """A client's current access ``token``, and the HTTP ``headers`` that carry it.
+
+    The headers are updated in place, so background probes and watches also use a new token.
+    """
 
     def __init__(self, token: str | None) -> None:
         self.token = token
         self.headers = arguments.credentials(token)
 
     def replaceable_token(self) -> str | None:
-        """Return the token if another may take its place."""
+        """Return the token if it came from a file, and so may be replaced by rereading the file. Otherwise
+        return None.
+        """
         return self.token if isinstance(self.token, FileToken) else None
 
     def after_refusal(self, refused: Mapping[str, str]) -> Mapping[str, str] | None:
-        """Return the headers of a token other than that in the ``refused`` headers, or None if there is none."""
+        """Reread the token file after a request with the headers ``refused`` was rejected.
+
+        Return the headers of the current token if it differs from the rejected one, and otherwise None.
+        """
         if isinstance(self.token, FileToken) and os.path.isfile(self.token.path):  # Reading a pipe again would block.
             with suppress(OSError, ValueError):  # The file is being written. The next refusal reads it again.
                 self.token = read_token(self.token.path)

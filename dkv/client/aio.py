@@ -149,7 +149,7 @@ class AsyncClient(Configured):
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
     ) -> AsyncScan[str]:
-        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, folders are among them."""
+        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, the folders are yielded too."""
         return self._scan(
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
@@ -185,8 +185,8 @@ class AsyncClient(Configured):
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set. A
-        missing key is then made permanent, unless ``cas`` prevents that.
+        key expires after that many seconds. With ``keep_ttl``, the key keeps its current expiry time. If the key is
+        missing, ``keep_ttl`` creates it without an expiry, unless ``cas`` prevents that.
         """
         if isinstance(value, (str, bytes)) and len(value) > LARGE_BYTES:
             build = partial(self._session.put, key, value, cas, ttl, idempotent, keep_ttl)
@@ -205,8 +205,8 @@ class AsyncClient(Configured):
     ) -> int:
         """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
 
-        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` for any other
-        value. Nothing is changed then.
+        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` if the key's
+        value is not an integer. In both cases nothing is changed.
         """
         answer = await self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
         return int(str(answer.val))
@@ -329,11 +329,13 @@ class AsyncClient(Configured):
         return await self._run(self._session.lock_state(name, level))
 
     async def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
-        """Take a lock from its holder, whose renewals are refused from now on. This needs admin rights.
+        """Revoke a lock from its holder, whose renewals are refused from now on. This needs admin rights.
 
-        The lock passes on when the holder's time to live is over. With ``now`` it passes on at once, although the
-        holder may still be at work. With ``token``, which ``now`` requires, only that grant is revoked, or else
-        ``CasMismatch`` is raised.
+        The lock passes to the next waiter when the holder's time to live is over. With ``now`` it passes on at once,
+        although the holder may still be working.
+
+        With ``token``, the lock is revoked only if it is held under that fencing token, and otherwise ``CasMismatch``
+        is raised. ``now`` requires ``token``.
         """
         return await self._run(revoke(name, token, now, self._session.fresh_id(True)))
 
@@ -378,7 +380,9 @@ class AsyncClient(Configured):
         return await self._run(calls.transfer(name), None, timeout)
 
     async def shards(self, *, figures: bool = False) -> dict[str, Any]:
-        """Return the slots, groups and their nodes. ``figures`` adds keys and load, for which every node is asked."""
+        """Return the slots, the Raft groups and their nodes. ``figures`` adds key counts and load, by asking every
+        node.
+        """
         return await self._run(calls.shards(figures=figures))
 
     async def set_shards(
@@ -442,9 +446,9 @@ class AsyncClient(Configured):
         self._session.process = process
 
     async def close(self) -> None:
-        """Close the connections of the running event loop, and end its open waits with ``ClientClosed``.
+        """Close the connections of the running event loop, and end its open waits with ``ClientClosed``. Idempotent.
 
-        Other loops, watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
+        Other event loops, watches, held locks and ephemeral keys are not affected, and later calls still work.
         """
         resources = self._resources_by_loop.get(asyncio.get_running_loop())
         is_shared = len(self._resources_by_loop) > 1  # Another loop may still be reading a scan.
@@ -500,7 +504,10 @@ class AsyncClient(Configured):
         return client
 
     def _hear_members(self, reply: Reply) -> None:
-        """Learn the members from the renewals, which may be this client's only calls for days."""
+        """Update the known members from a list that the background renewals have fetched.
+
+        Renewals may be this client's only calls for days.
+        """
         session = self._session
         with self._lock:
             if session.nodes.is_of_own_cluster(reply.headers):
@@ -557,9 +564,10 @@ class AsyncClient(Configured):
             return done.value
 
     async def _run_large(self, key: object, build: Callable[[], Call[T]]) -> T:
-        """Build a large call only once it is admitted.
+        """Wait for admission to the queue of large calls, and only then build the call and run it.
 
-        Building hundreds at once would block the event loop for seconds, in which the calls in flight would time out.
+        Building hundreds of large calls at once would block the event loop for seconds, and the calls in flight would
+        time out meanwhile.
         """
         session = self._session
         resources = await self._resources()

@@ -18,7 +18,7 @@ from dkv.client.interruptions import start_thread
 from dkv.client.mutexes import interruptible
 
 BACKLOG_THREADS_MAX: Final = 8
-"""With commits of 5 ms, these do a thousand clean-ups in about a second."""
+"""The maximum number of threads of a ``Backlog``. With commits of 5 ms, they do 1,000 clean-ups in about a second."""
 
 BACKLOG_S_MAX: Final = 10.0
 """A clean-up that has waited this long is dropped, so that a program can exit during an outage."""
@@ -52,7 +52,11 @@ async def detach_and_wait(work: Callable[[], None]) -> None:
 
 
 class Backlog:
-    """Detaches clean-ups that may come in thousands, and whose subjects soon expire without them."""
+    """Runs clean-ups in a limited number of background threads, since there may be thousands of them.
+
+    A clean-up that waits too long is dropped. That is harmless, because the resource that it would release soon expires
+    anyway.
+    """
 
     def __init__(self) -> None:
         self._lock = interruptible(threading.RLock())

@@ -21,10 +21,11 @@ class Forkable(ABC):
 
     The lock is reentrant, because a signal handler may make a call in the thread that holds it. So the state that calls
     share must be valid between any two statements that change it. Except for ``Session.index``, all of that state is
-    only a hint (such as the leader's address), where a lost update costs at most an extra request.
+    only a hint (such as the leader's address), so a lost update costs at most an extra request.
 
-    It is the interpreter's own lock, because gevent's would take a twentieth of a call's time. Greenlets switch only
-    where one waits. Under this lock only a handler of the log can wait, and the rule above covers that too.
+    The lock is the interpreter's native lock, even under gevent, whose lock would cost a twentieth of a call's time.
+    That is safe because greenlets switch only where one of them waits. The only code that can wait under this lock is a
+    logging handler, and the shared state is valid at that point too.
     """
 
     def __init__(self, session: Session) -> None:
@@ -48,7 +49,7 @@ class Forkable(ABC):
 
     @abstractmethod
     def _reset_after_fork(self) -> None:
-        """Let go of the parent's connections in a forked child; the parent goes on using them."""
+        """Drop the parent's connections in a forked child, without disturbing the parent, which keeps using them."""
 
 
 _clients: WeakSet[Forkable] = WeakSet()

@@ -58,13 +58,16 @@ class Event:
 
 
 class History(Protocol):
-    """A callable that receives a client's events, in order for each process. ``list.append`` will do."""
+    """A callable that receives a client's history events, in order for each process. ``list.append`` is an example."""
 
     def __call__(self, event: Event, /) -> object: ...
 
 
 class Recording:
-    """A context that records one call's two events. The block ends by calling ``ok``, or by an exception."""
+    """A context manager that records the invocation and the end of one call.
+
+    The ``with`` block must either call ``ok`` or raise an exception.
+    """
 
     def __init__(self, history: History, clock: Callable[[], float], process: int, call: Call[Any]) -> None:
         self._history = history

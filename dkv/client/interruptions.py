@@ -36,10 +36,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def raise_if_interruption(error: BaseException) -> None:
-    """Raise ``error`` again if it comes from a signal handler. An alarm often raises ``TimeoutError``, as sockets do.
+    """Raise ``error`` again if it comes from a signal handler.
 
-    Python calls ``handler(number, frame)`` as if from ``frame``. So the traceback of a handler's exception has a
-    function that got its own caller's frame as an argument.
+    The type is not enough to tell: an alarm's handler often raises ``TimeoutError``, as sockets do. But Python calls
+    ``handler(number, frame)`` as if from ``frame``. So the traceback of a handler's exception has a function that got
+    its own caller's frame as an argument.
     """
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     for caller, called in pairwise(frames):
@@ -58,8 +59,9 @@ def _arguments_of(frame: FrameType) -> list[object]:
 def start_thread(thread: threading.Thread) -> None:
     """Start ``thread``. Raises ``RuntimeError`` if the interpreter is ending, or the system has no thread left.
 
-    ``Thread.start`` waits on a condition. An interruption there can make it release a lock twice, which raises
-    ``RuntimeError`` too. This function raises the interruption instead.
+    ``Thread.start`` waits on a condition. If a signal handler raises an exception during that wait, a lock can be
+    released twice, which raises ``RuntimeError`` too. In that case this function raises the handler's exception
+    instead.
     """
     handled_before = sys.exception()
     try:
@@ -71,10 +73,13 @@ def start_thread(thread: threading.Thread) -> None:
 
 
 def unwrapped(error: BaseException) -> BaseException:
-    """Return the interruption that httptools has wrapped in ``error``. Call this outside the ``except`` clause.
+    """Return the exception of a signal handler that httptools has wrapped in ``error``.
 
-    While the program handles another exception, Python overwrites the link to the interruption. It was then a Ctrl-C if
-    no other signal has a handler. Otherwise only ``error`` itself is left to raise.
+    Call this outside the ``except`` clause.
+
+    If the program is already handling another exception, Python overwrites the link from ``error`` to the handler's
+    exception. In that case the result is a ``KeyboardInterrupt`` if only Ctrl-C has a handler, and otherwise ``error``
+    itself.
     """
     if error.__context__ is not None and error.__context__ is not sys.exception():
         return error.__context__
@@ -87,21 +92,31 @@ def unwrapped(error: BaseException) -> BaseException:
 # The end of a block
 
 _looked_up = threading.local()
-"""``exit`` has where this thread has last looked up a guarded ``__exit__``, and a weak reference to its sentinel."""
+"""Records each thread's most recent lookup of an ``__exit__`` that is decorated with ``guarded_exit``.
+
+The attribute ``exit`` holds the location of the lookup, and a weak reference to its sentinel (see ``_GuardedExit``).
+"""
 
 
 def _place(manager: object, frame: FrameType | None) -> object:
-    """Identify a ``with`` statement, which looks up ``__exit__`` and calls ``__enter__`` in one line of one frame."""
+    """Return a key that identifies the ``with`` statement which is entering ``manager`` in ``frame``.
+
+    A ``with`` statement looks up ``__exit__`` and calls ``__enter__`` on the same line of the same frame.
+    """
     if frame is None:
         return None
     return id(manager), id(frame), frame.f_lineno
 
 
 class _GuardedExit:
-    """Binds ``__exit__`` anew for each ``with`` statement, with a *sentinel* that only the bound method refers to.
+    """A descriptor that binds ``__exit__`` anew for each ``with`` statement, and attaches a *sentinel* object to it.
 
-    The sentinel is a code object, because the cycle collector does not track those. The collector clears weak
-    references to tracked objects before it closes a generator, whose block would then run on without its lock.
+    Only the bound method refers to the sentinel, so a weak reference to the sentinel shows when the statement has
+    ended.
+
+    The sentinel is a code object, because the cycle collector does not track code objects. The collector clears weak
+    references to tracked objects before it closes a generator, so a ``with`` block in that generator would continue
+    without its lock.
     """
 
     def __init__(self, method: Callable[..., Any]) -> None:
@@ -124,10 +139,11 @@ def guarded_exit(method: F) -> F:
 
 
 def guard_block(manager: object, clean_up: Callable[[], None]) -> object:
-    """Return a guard that calls ``clean_up`` when the ``with`` statement ends which is now entering ``manager``.
+    """Return a guard that calls ``clean_up`` when the ``with`` statement that is now entering ``manager`` ends.
 
-    ``__enter__`` itself must call this, and ``__exit__`` drops the guard when its work is done. Without a ``with``
-    statement, as under an ``ExitStack``, the result is None.
+    This function must be called directly by ``__enter__``. ``__exit__`` drops the guard when its own work is done, so
+    ``clean_up`` runs only if ``__exit__`` was interrupted. Without a ``with`` statement, as under an ``ExitStack``, the
+    result is None.
     """
     enter_frame = sys._getframe(1)
     users_frame = enter_frame.f_back

@@ -9,13 +9,14 @@ from typing import Final
 
 BEAT_S: Final = 0.05
 PAUSE_S_MIN: Final = 0.1
-"""A timer runs every ``BEAT_S``. The loop has paused if the timer is ``PAUSE_S_MIN`` late, from which on asyncio's
-debug mode calls a callback slow.
+"""A timer runs every ``BEAT_S``. If it fires ``PAUSE_S_MIN`` late, the event loop counts as having been blocked.
+
+asyncio's debug mode uses the same threshold to report a callback as slow.
 """
 
 
 class LoopPauses:
-    """The pauses of the running loop. No timer runs while no call is open."""
+    """Measures the time for which the running event loop is blocked. Its timer runs only while a call is open."""
 
     def __init__(self) -> None:
         self._calls = 0

@@ -1,4 +1,4 @@
-"""What an ``AsyncClient`` has in each event loop that uses it."""
+"""The connections, queues and waits that an ``AsyncClient`` keeps for each event loop that uses it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class LoopResources:
         self._arrivals: list[tuple[Ticket, asyncio.Future[None]]] = []
         """The calls that have begun to wait for admission in this pass of the loop."""
         self._sleepers: dict[Ticket, set[asyncio.Future[None]]] = {}
-        """For each waiting call, the set from which the pool wakes it at its deadline."""
+        """For each call that waits for admission, the pool's set of futures that are woken at the call's deadline."""
         self.pauses = LoopPauses()
         self._sockets: WeakSet[socket.socket] = WeakSet()
         self._streams: WeakSet[Stream] = WeakSet()
@@ -42,7 +42,10 @@ class LoopResources:
         self.end = self._closing_with_the_loop()
 
     async def sleep(self, seconds: float) -> None:
-        """Pause a wait. If very many are due at once, they go on over several passes of the loop."""
+        """Sleep between two requests of a wait for a key or a lock.
+
+        If very many such sleeps end at once, they are woken over several passes of the event loop.
+        """
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.pool.wake_after(seconds, woken)
         await woken

@@ -30,7 +30,9 @@ class _Mutex:
             raise
 
     __exit__ = property(attrgetter("_lock.__exit__"))
-    """The lock's own, because a function in Python can be interrupted before its first line."""
+    """The wrapped lock's built-in ``__exit__``. A wrapper written in Python could be interrupted before its
+    first line.
+    """
 
 
 def interruptible(lock: L) -> L:

@@ -13,22 +13,27 @@ from dkv.errors import ClientClosed
 KEY_POLL_S_MIN: Final = 5.0
 KEY_POLL_S_MAX: Final = 30.0
 KEY_POLLS_PER_S: Final = 200
-"""A poll for a key is short, because a node that is paused delays the answer for as long. A client with many waits
-makes them longer, to send about ``KEY_POLLS_PER_S``. They stay below the 60 s after which proxies commonly give up.
+"""The target rate of one client's long polls for keys, and the limits for the length of a poll.
+
+Polls are normally short, because a paused node delays the answer for the length of a poll. A client with many waits
+makes its polls longer, so that it sends about ``KEY_POLLS_PER_S``. A poll stays below the 60 s after which proxies
+commonly give up.
 """
 
 WAKES_PER_S: Final = 2000
 SLEEP_S_MAX: Final = 2.0
-"""How often all waits of a client together wake to retry or to look for a new leader: a tenth of a core at most. None
-is put off for more than ``SLEEP_S_MAX``, so that a waiter reaches a new leader while its place in the queue is kept.
+"""``WAKES_PER_S`` limits how often all waits of a client together wake to retry or to look for a new leader.
+
+That keeps their cost to a tenth of a core at most. No wake-up is delayed by more than ``SLEEP_S_MAX``, so that a waiter
+for a lock reaches a new leader while its position in the queue is still reserved.
 """
 
 
 class Waits:
-    """The open waits of one client, or of one event loop of a client.
+    """The open waits for keys and locks of one client, or of one event loop of a client.
 
-    A client that is closed calls ``close``, and takes a new object for later waits. That needs no lock, so any
-    thread or signal handler may close the client.
+    When the client is closed, it calls ``close`` on this object, and creates a new object for later waits. That needs
+    no lock, so any thread or signal handler may close the client.
     """
 
     def __init__(self) -> None:
@@ -36,7 +41,9 @@ class Waits:
         self.is_closed = False
         self._wakers: set[Callable[[], None]] = set()
         self.leaving = Backlog()
-        """Takes the waiters for locks out of their queues after the client was closed."""
+        """The background clean-ups that remove this client's waiters from the locks' queues after the client was
+        closed.
+        """
 
     def close(self) -> None:
         self.is_closed = True
@@ -45,7 +52,7 @@ class Waits:
 
     @contextmanager
     def waking(self, wake: Callable[[], None]) -> Iterator[None]:
-        """Call ``wake`` if these waits are closed during the block, which then raises ``ClientClosed``."""
+        """Call ``wake`` if ``close`` is called during the ``with`` block. The block then raises ``ClientClosed``."""
         self._wakers.add(wake)
         try:
             self.check()
@@ -63,5 +70,8 @@ class Waits:
         return min(max(len(self.open) / KEY_POLLS_PER_S, KEY_POLL_S_MIN), KEY_POLL_S_MAX)
 
     def sleep_s(self, wanted_s: float, left_s: float = math.inf) -> float:
-        """Return how long a call sleeps that has ``left_s`` until its deadline: longer than wanted if many wait."""
+        """Return how long a waiting call sleeps. That is ``wanted_s``, or longer if the client has many open waits.
+
+        ``left_s`` is the time until the call's deadline. The sleep is not extended beyond half of it.
+        """
         return max(wanted_s, min(len(self.open) / WAKES_PER_S, SLEEP_S_MAX, left_s / 2))

@@ -44,8 +44,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
-"""The limit of the process numbers under which calls are recorded in a history. A forked child's number is its pid
-times this, plus its old number.
+"""The upper limit for the process numbers under which calls are recorded in a history.
+
+A forked child's process number is its pid times this, plus the number that it inherited.
 """
 
 
@@ -64,7 +65,9 @@ class Row:
 
 
 def process_in(pid: int, process: int) -> int:
-    """Return the number under which a copy of a client, in the child ``pid``, records its calls."""
+    """Return the history's process number for a client that had the number ``process``, and was copied into the process
+    ``pid``.
+    """
     return pid * PROCESSES_MAX + process % PROCESSES_MAX
 
 
@@ -122,9 +125,15 @@ class Session:
         self._rng = rng
         self._releases: dict[int, ReleaseQueue] = {}
         self._releases_in_threads: dict[int, ReleaseQueue] = {}
-        """The queues of the clients that work for this one in threads. They must not wait for a busy event loop."""
+        """The release queues, by Raft group, of the blocking helper clients that run in threads on behalf of this
+        client.
+
+        They are separate from this client's own queues, because the threads must not wait for a busy event loop.
+        """
         self._owner_nodes: Nodes | None = None
-        """The nodes of the client for which this one works in a thread."""
+        """If this is a helper client that runs in a thread, the ``Nodes`` of the client that it works for. Otherwise
+        None.
+        """
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
@@ -136,10 +145,11 @@ class Session:
         self.process = process_in(pid, self.process)
 
     def share_access(self, other: Session) -> None:
-        """Work on behalf of ``other``. Call this before the first request.
+        """Make this session a helper that works on behalf of ``other``. Call this before the first request.
 
-        The two share the access token with its replacements, and the members that ``other`` learns while this session
-        has only one address. All sessions that work for ``other`` share their queues of releases.
+        The two sessions share the access token, including later replacements of it. While this session has only one
+        address, it also adopts the members that ``other`` learns. All helpers of ``other`` share their queues of
+        releases.
         """
         self.access = other.access
         self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
@@ -147,7 +157,7 @@ class Session:
         self._owner_nodes = other.nodes
 
     def settings(self) -> dict[str, Any]:
-        """Return the arguments that make a client like this one. Raises ``BadArgument``."""
+        """Return the constructor arguments for a client with the same settings. Raises ``BadArgument``."""
         try:
             ca = None if self.tls is None else file_of(self.tls) or ""  # Empty: the system's authorities.
         except KeyError:
@@ -192,7 +202,7 @@ class Session:
         return calls.single(command, self.fresh_id(idempotent))
 
     def count(self, prefix: str, level: str | None) -> Call[int]:
-        """Build a count, with the same level and index as a get."""
+        """Build a count. Like a get, it uses the session's default level and its read-your-writes index."""
         return self._up_to_date(scans.count(prefix, level or self._level))
 
     def renew(self, key: str, ttl: Duration, cas: int | None, idempotent: bool | None) -> Call[Answer]:
@@ -214,7 +224,9 @@ class Session:
         return self._up_to_date(calls.batch(commands, level or self._level, self.fresh_id(idempotent), atomic=atomic))
 
     def lock_state(self, name: str, level: str | None) -> Call[LockState]:
-        """Build the read of a lock's state, with the same level and index as a get."""
+        """Build the read of a lock's state. Like a get, it uses the session's default level and its read-your-writes
+        index.
+        """
         return self._up_to_date(read_state(name, level or self._level))
 
     def txn(self, txn: Txn[Any], idempotent: bool | None) -> Call[tuple[bool, list[Answer]]]:
@@ -249,7 +261,7 @@ class Session:
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
         """Return the queue in which ``call`` waits for admission, or None for a call without a key.
 
-        Such calls never wait, because they include the renewals of locks, which must not be delayed.
+        Calls without a key are never queued, because they include the renewals of locks, which must not be delayed.
         """
         if call.routed_by is None:
             return None
@@ -257,7 +269,10 @@ class Session:
         return admission.queue(self.group_of(call.routed_by), LARGE if is_large else call.queue)
 
     def release_queue(self, call: Call[Any]) -> ReleaseQueue:
-        """Return the queue for a release. Each Raft group has its own, so one that stalls delays no other."""
+        """Return the queue for a call that releases a lock or an ephemeral key.
+
+        Each Raft group has its own queue, so a stalled group does not delay the others.
+        """
         group = HOME if call.routed_by is None else self.group_of(call.routed_by)
         return self._releases.get(group) or self._releases.setdefault(group, ReleaseQueue())
 
@@ -274,7 +289,10 @@ class Session:
         *,
         whole_batches: bool = False,
     ) -> Watching:
-        """Return the state machine of a watch, which a node must accept within the session's timeout and its own."""
+        """Return the state machine of a new watch.
+
+        A node must accept the watch within both the session's timeout and the watch's own ``timeout_s``.
+        """
         now = self._clock()
         return Watching(
             prefix,
@@ -292,7 +310,9 @@ class Session:
         )
 
     def recording(self, call: Call[Any]) -> Recording | None:
-        """Return the context that records ``call``, or None if there is no history or it leaves the call out."""
+        """Return the context manager that records ``call`` in the history, or None if the call is not to be
+        recorded.
+        """
         if self._history is None or not call.f:
             return None
         return Recording(self._history, self._clock, self.process, call)
@@ -308,10 +328,10 @@ class Session:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Raise ``self.index`` to ``index``.
+        """Increase ``self.index`` to ``index``, if that is higher.
 
-        This does not use ``max``: a signal handler could run when that returns, and its own update would be
-        overwritten.
+        This does not use ``max``. A signal handler could run just as ``max`` returns, and the handler's own update
+        would then be overwritten.
         """
         if index > self.index:
             self.index = index

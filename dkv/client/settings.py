@@ -1,4 +1,4 @@
-"""Makes a client from settings that come from elsewhere: from the environment, or from a pickle."""
+"""Creates a client from environment variables or from a pickle."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ class Configured(Forkable):
         """Make a client from the variables that ``dkv`` reads: ``DKV_NODES``, ``DKV_TOKEN_FILE`` and ``DKV_TLS_CA``.
 
         A variable that is empty counts as unset, and ``DKV_NODES`` defaults to 127.0.0.1:30001. ``settings`` are the
-        client's arguments, and go before the variables. No run directory is read. Raises ``BadArgument``.
+        client's arguments, and override the variables. Unlike the command ``dkv``, this does not look for a testbed
+        cluster in a run directory. Raises ``BadArgument``.
 
         The client reads the token's file again whenever a node refuses the token.
         """
@@ -80,7 +81,10 @@ class Configured(Forkable):
         return _remake, (type(self), self._session.settings(), os.getpid()), self._added(self.__getstate__())
 
     def _added(self, state: Any) -> Any:
-        """Take the client's own attributes out of a result of ``__getstate__``, which with slots is a pair."""
+        """Return only those attributes in ``state`` that the program has added to the client.
+
+        ``state`` is a result of ``__getstate__``, which is a pair if the class has slots.
+        """
         if type(state) is tuple and state:
             return (self._added(state[0]), *state[1:])
         if type(state) is not dict:

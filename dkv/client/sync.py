@@ -58,8 +58,9 @@ T = TypeVar("T")
 
 CLOSE_CHECK_S_MIN = 0.1
 CLOSE_CHECK_S_MAX = 0.5
-"""How often a waiting thread looks whether the client was closed; less often if many wait. To be woken instead, each
-would need a second descriptor.
+"""The bounds for the interval at which a waiting thread checks whether the client was closed.
+
+The interval grows if many threads wait. Waking the threads instead would need a second file descriptor for each.
 """
 
 
@@ -173,7 +174,7 @@ class Client(Configured):
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
     ) -> Scan[str]:
-        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, folders are among them."""
+        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, the folders are yielded too."""
         return self._scan(
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
@@ -206,8 +207,8 @@ class Client(Configured):
         """Set a key, and return its new revision.
 
         With ``cas``, the key must have that revision (0: be absent), or ``CasMismatch`` is raised. With ``ttl``, the
-        key expires after that many seconds. With ``keep_ttl``, it expires when it would have without this set. A
-        missing key is then made permanent, unless ``cas`` prevents that.
+        key expires after that many seconds. With ``keep_ttl``, the key keeps its current expiry time. If the key is
+        missing, ``keep_ttl`` creates it without an expiry, unless ``cas`` prevents that.
         """
         return self._run(self._session.put(key, value, cas, ttl, idempotent, keep_ttl)).revision
 
@@ -223,8 +224,8 @@ class Client(Configured):
     ) -> int:
         """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
 
-        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` for any other
-        value. Nothing is changed then.
+        Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` if the key's
+        value is not an integer. In both cases nothing is changed.
         """
         answer = self._run(self._session.single(Incr(key, by, ttl=ttl, min=min, max=max), idempotent))
         return int(str(answer.val))
@@ -333,11 +334,13 @@ class Client(Configured):
         return self._run(self._session.lock_state(name, level))
 
     def unlock(self, name: str, *, token: int | None = None, now: bool = False) -> Revocation:
-        """Take a lock from its holder, whose renewals are refused from now on. This needs admin rights.
+        """Revoke a lock from its holder, whose renewals are refused from now on. This needs admin rights.
 
-        The lock passes on when the holder's time to live is over. With ``now`` it passes on at once, although the
-        holder may still be at work. With ``token``, which ``now`` requires, only that grant is revoked, or else
-        ``CasMismatch`` is raised.
+        The lock passes to the next waiter when the holder's time to live is over. With ``now`` it passes on at once,
+        although the holder may still be working.
+
+        With ``token``, the lock is revoked only if it is held under that fencing token, and otherwise ``CasMismatch``
+        is raised. ``now`` requires ``token``.
         """
         return self._run(revoke(name, token, now, self._session.fresh_id(True)))
 
@@ -378,7 +381,9 @@ class Client(Configured):
         return self._run(calls.transfer(name), None, timeout)
 
     def shards(self, *, figures: bool = False) -> dict[str, Any]:
-        """Return the slots, groups and their nodes. ``figures`` adds keys and load, for which every node is asked."""
+        """Return the slots, the Raft groups and their nodes. ``figures`` adds key counts and load, by asking every
+        node.
+        """
         return self._run(calls.shards(figures=figures))
 
     def set_shards(
@@ -441,8 +446,9 @@ class Client(Configured):
 
     def close(self) -> None:
         """Close the connections, end unfinished snapshot scans, and end the open waits with ``ClientClosed``.
+        Idempotent.
 
-        Watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
+        Watches, held locks and ephemeral keys are not affected, and later calls still work.
         """
         waits, self._waits = self._waits, Waits()
         waits.close()
@@ -527,9 +533,10 @@ class Client(Configured):
             return done.value
 
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: Duration | None) -> Done[T]:
-        """Run a call once it is admitted.
+        """Wait until the client's limit on concurrent calls admits this call, and then run it.
 
-        An interruption while a place is taken or given back may lose that place. Later calls then get new queues.
+        An interruption such as Ctrl-C, at the moment when the call is counted in or out, can leave the queue's count
+        wrong. The queues are then replaced, so that later calls start with correct counts.
         """
         timeout_s = session.timeout_of(timeout_s)
         if call.waits is not None:
@@ -592,7 +599,9 @@ class Client(Configured):
     def _next_end(
         self, exchanges: list[Exchange], timeout_s: float, waits: Waits
     ) -> tuple[Send, Reply | Failed] | None:
-        """Like ``Pool.next_end``, for a call of a wait. Raises ``ClientClosed``."""
+        """Like ``Pool.next_end``, for a call that waits for a key or a lock. Raises ``ClientClosed`` if the client is
+        closed.
+        """
         while True:
             slice_s = min(waits.sleep_s(CLOSE_CHECK_S_MIN), CLOSE_CHECK_S_MAX, timeout_s)
             ended = self._pool.next_end(exchanges, slice_s)
@@ -608,7 +617,7 @@ class Client(Configured):
         return self._clock()
 
     def _leave(self, queue: Queue, ticket: Ticket | None, began_at: float) -> None:
-        """Give back a call's place, or its ticket if it has none yet."""
+        """Remove a finished call from its admission queue, whether it was admitted or was still waiting."""
         with self._lock:
             now = self._clock()
             if ticket is None:

@@ -1,8 +1,9 @@
-"""The life of a wait, for a key or for a lock: how it is counted, asks again and ends. Does no I/O.
+"""The logic of a wait for a key or a lock: how it is counted, how it polls, and how it ends. Does no I/O.
 
 A wait is a series of *polls*: calls that a node holds until the answer comes, or for some seconds. Invariants:
 
-- No call of a wait lasts beyond the wait's timeout plus ``GRACE_S``. A timeout of 0 gets one full call instead.
+- No call of a wait lasts beyond the wait's timeout plus ``GRACE_S``. The exception is a timeout of 0, which makes one
+  call with the usual timeout.
 - Once its client is closed, a wait sends no further poll, and raises ``ClientClosed``.
 """
 
@@ -31,7 +32,10 @@ from dkv.errors import (
 from dkv.notation import quoted
 
 GRACE_S: Final = 0.8
-"""How long after its timeout a wait still expects the answer to its last poll. The manual promises one second."""
+"""How long after its timeout a wait still accepts the answer to its last poll.
+
+The documentation promises that a wait ends within one second of its timeout.
+"""
 
 PAUSE_S: Final = 0.25
 """The pause before a wait asks again after no node has served it."""
@@ -40,15 +44,17 @@ LEAST_S: Final = 0.001
 """The shortest poll and the shortest timeout of a call. It is the resolution of the times in a request."""
 
 CROWD: Final = 256
-"""Beside more waits than this, a new one first lets other tasks run. So a burst of waits does not block its event loop,
-and is counted whole before the length of its polls is chosen.
+"""If more waits than this are open, a new wait first yields to other tasks.
+
+So a burst of waits does not block its event loop, and all of its waits are counted before the length of their polls is
+chosen.
 """
 
 
 def is_outage(error: DkvError) -> bool:
     """Return whether the error may be temporary, so that a waiter should keep trying.
 
-    ``WrongCluster`` does not count, because the other cluster knows none of this client's fencing tokens.
+    ``WrongCluster`` is not treated as temporary, because the other cluster knows none of this client's fencing tokens.
     """
     if isinstance(error, UnknownOutcome | InternalError):  # The latter is also a proxy's page that no node answers.
         return not isinstance(error.__cause__, Garbage)
@@ -62,7 +68,9 @@ def log_warning(sentence: str) -> None:
 
 
 class Waiting:
-    """One wait, which begins now. ``timeout_s`` is None to wait for ever, and 0 to ask once."""
+    """One wait for a key or a lock, timed from its creation. ``timeout_s`` is None to wait for ever, and 0 to
+    ask once.
+    """
 
     def __init__(self, waits: Waits, timeout_s: float | None, clock: Callable[[], float]) -> None:
         self._waits = waits
@@ -75,13 +83,15 @@ class Waiting:
         return 0.0 if self._asks_once else max(LEAST_S, min(seconds, self._until - self._clock()))
 
     def step(self, call: Call[Any], timeout_s: float) -> tuple[Call[Any], float]:
-        """Return the step for a call that ends with this wait at the latest."""
+        """Return ``call`` with its timeout, shortened so that the call ends no later than this wait does."""
         if not self._asks_once:
             timeout_s = max(LEAST_S, min(timeout_s, self._until + GRACE_S - self._clock()))
         return replace(call, waits=self._waits), timeout_s
 
     def polling(self, poll: Callable[[], Steps], subject: str, warn: Callable[[str], None] = log_warning) -> Steps:
-        """Repeat ``poll`` until it succeeds, and ``warn`` once of each outage. At the timeout, raise its last error."""
+        """Repeat ``poll`` until it succeeds. Call ``warn`` once for each outage. At the timeout, raise the
+        last error.
+        """
         is_warned = False
         self._waits.open.add(self)
         try:
@@ -109,7 +119,10 @@ class Waiting:
 
 
 class KeyWait:
-    """A wait for a key. Once ``waiting`` has ended, ``answer`` has the awaited state. Raises ``BadArgument``."""
+    """A wait for a key. After the steps of ``waiting`` have run, ``answer`` has the key's state.
+
+    The constructor raises ``BadArgument`` for invalid arguments.
+    """
 
     def __init__(self, key: str, until: str | None, revision: int | None, timeout: Duration | None) -> None:
         if until not in ((None, "exists", "gone") if revision is None else (None, "changed")):
@@ -125,9 +138,10 @@ class KeyWait:
         self.answer: Answer = ABSENT
 
     def waiting(self, waits: Waits, clock: Callable[[], float], answer_s: float) -> Steps:
-        """Wait, also through outages. Each poll gets ``answer_s`` on top of the time that it waits.
+        """Return the steps that poll for the key, and keep retrying through outages.
 
-        A poll that waits gets at least ``GRACE_S``. With less, its node would answer early and be asked again at once.
+        Each poll's timeout is the time that it waits plus ``answer_s``. A poll that waits gets at least ``GRACE_S``
+        extra. With less, the node would answer early and be asked again at once.
         """
         waiting = Waiting(waits, self._timeout_s, clock)
         if self._timeout_s != 0:

@@ -1,4 +1,4 @@
-"""The path under which the reference of version 0.9 names ``AsyncWatch``. Programs may import it from here."""
+"""Keeps the import path of ``AsyncWatch`` working that the documentation of version 0.9 gave."""
 
 from dkv.client.watches.watch_aio import AsyncWatch
 

@@ -13,26 +13,30 @@ from typing import Final
 from dkv.raft.contracts import NodeId
 
 VALID_S: Final = 10.0
-"""A new leader continues durations up to this age, which allows for several elections. In a longer gap, a member may
-have come back unseen.
+"""A new leader adopts the previous leader's data on missing members only if they are at most this old.
+
+That allows for several elections. During a longer gap, a member may have come back unnoticed.
 """
 
 
 class Absences:
-    """The missing members. Times are in seconds on this node's clock."""
+    """Records since when each missing member has been missing. Times are in seconds on this node's clock."""
 
     def __init__(self) -> None:
         self._since: dict[NodeId, float] = {}
         self._updated_at = -inf
 
     def observe(self, missing: Collection[NodeId], awaited: Collection[NodeId], now: float) -> None:
-        """Record the leader's own view. The ``awaited`` have had no time to answer it, so they stay as they were."""
+        """Record which members this node, as the leader, finds ``missing``.
+
+        The members in ``awaited`` have had no time to answer this leader yet, so they do not newly count as missing.
+        """
         counted = [node for node in missing if node not in awaited or node in self._since]
         self._since = {node: self._since.get(node, now) for node in counted}
         self._updated_at = now
 
     def adopt(self, durations_s: Mapping[NodeId, float], now: float) -> None:
-        """Take over what the leader has sent."""
+        """Replace the records with the durations of absence that the leader has sent."""
         self._since = {node: now - duration_s for node, duration_s in durations_s.items()}
         self._updated_at = now
 

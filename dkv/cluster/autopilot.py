@@ -2,16 +2,17 @@
 
 A node in the directory (the replicated member list) is *promoted* (gets a vote) once its Raft link has been up, or
 gossip has seen it alive, for a while without a break. Either is enough, since gossip may be split while Raft works. A
-node that left is *removed* at once, and one that failed after a long time. With an intended cluster size, a failed
-member is removed soon if it is *surplus*, and otherwise never. A removal that would cost the quorum is reported
-instead. ``autopilot_runner.AutopilotRunner`` carries the decisions out.
+node that left is *removed* at once, and a node that failed is removed after a long time. If the operator has set an
+intended cluster size, a failed member is removed soon if it is *surplus* (beyond that size), and otherwise never. A
+removal that would lose the quorum is only reported, not made. ``autopilot_runner.AutopilotRunner`` carries the
+decisions out.
 
 While a failed voter and its replacement both vote, the cluster can lose no further node. So a surplus voter that has
 failed is *demoted* at once: it loses its vote, but stays a member, and is promoted again if it returns. A sharded
-cluster demotes no node, because its replicas would then be moved for a mere restart.
+cluster demotes no node, because the node's replicas would then be moved for a mere restart.
 
 Invariants: gossip about another cluster's node, or another incarnation of a member, causes no change. A voter that
-answers is never demoted or removed because gossip thinks it failed. The leader is never removed.
+answers the leader is never demoted or removed because gossip reports it as failed. The leader is never removed.
 """
 
 from __future__ import annotations
@@ -54,14 +55,15 @@ class Decision(NamedTuple):
 
 
 class Picture(msgspec.Struct, frozen=True, kw_only=True):
-    """The autopilot's input: the state of the cluster as the leader ``me`` sees it.
+    """The autopilot's input: the status of the cluster as the leader ``me`` sees it.
 
-    ``members``: the nodes that have a row in the directory.
-    ``linked``: the members to which the leader's link is up.
-    ``live``: the leader and the peers that have answered it lately, or have had no time to. The removal itself waits
-    for their answers. ``awaited``: those of them that have had no time to.
-    ``sightings``: the nodes that gossip knows, of any cluster.
-    ``groups``: the other Raft groups of a sharded cluster.
+    - ``members``: the nodes in the replicated member list.
+    - ``linked``: the members to which the leader's link is up.
+    - ``live``: the leader, and the peers that have answered it recently or have had no time to answer yet. Before a
+      removal is carried out, the leader waits for their real answers.
+    - ``awaited``: the peers in ``live`` that have had no time to answer yet.
+    - ``sightings``: the nodes that gossip knows, of any cluster.
+    - ``groups``: the other Raft groups of a sharded cluster.
     """
 
     me: NodeId
@@ -76,12 +78,16 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def answering(self) -> set[NodeId]:
-        """The leader, and the peers that have really answered it lately."""
+        """The leader, and the peers that have answered it recently. Unlike ``live``, this excludes the ``awaited``
+        peers.
+        """
         return {*self.live} - {*self.awaited}
 
 
 class IntendedSize(NamedTuple):
-    """The number of voters that the operator wants, and how long one beyond it may be missing."""
+    """The number of voters that the operator wants, and how long a voter beyond that number may be missing before
+    removal.
+    """
 
     voters: int
     remove_surplus_after_s: float
@@ -220,7 +226,10 @@ def _not_replaced(node: NodeId, why: str, size: IntendedSize) -> Decision:
 
 
 def _has_live_majority(placement: Placement, live: Collection[NodeId]) -> bool:
-    """Judge by the replicas that are known to vote, which those that are being added may not do yet."""
+    """Whether a majority of a Raft group's voters is in ``live``.
+
+    Replicas that are still being added are not counted, since they may not vote yet.
+    """
     return is_majority(live, [node for node in placement.hosts if node not in placement.adding])
 
 

@@ -27,12 +27,13 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.1
-"""The interval at which the leader evaluates the autopilot while a member waits for its vote, or a change fails: a
-third of the shortest stabilization time.
+"""The autopilot's interval while a member waits for its vote or a change is failing.
+
+It is a third of the shortest time for which a member must be stable before it is promoted.
 """
 
 IDLE_INTERVAL_S: Final = 0.5
-"""The interval otherwise, unless there is news of the members."""
+"""The autopilot's interval while nothing is pending. A change of the members or of gossip wakes it earlier."""
 
 PROMOTE_S: Final = 600.0
 """The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
@@ -50,8 +51,8 @@ class AutopilotRunner:
     """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
 
     Every node calls ``run`` once, and ``follow`` after each turn (one round of the Raft host). Invariant: the autopilot
-    is not evaluated during a join or a removal, whether its own or a requested one. Each promotion has its own task,
-    because a member may take minutes to catch up, or die meanwhile.
+    is not evaluated while a join or a removal is in progress, whether the autopilot or a request has started it. Each
+    promotion has its own task, because a member may take minutes to catch up, or die meanwhile.
     """
 
     def __init__(

@@ -35,7 +35,7 @@ VERDICT: Final = "damaged.json"
 """The file that records damage which the other files do not show: a wrong state, or a log that was rolled back."""
 
 TRACES: Final = ("checkpoint-", "members.json")
-"""The name prefixes of the files that only a member with a log writes."""
+"""The name prefixes of files whose presence proves that the node was a cluster member and had a log."""
 
 log = logging.getLogger(__name__)
 

@@ -25,7 +25,10 @@ IDENTITY_TAG: Final = "id"
 """The name of the tag that holds a node's identity. It lets gossip recognize a node that returns at another address."""
 
 YIELDS_TAG: Final = "yields"
-"""The name of a tag that a restored node has while it yields to another cluster, so that joiners pass it over."""
+"""The name of the gossip tag of a restored node that refuses requests in favour of another cluster.
+
+Joining nodes skip nodes with this tag (see ``dkv.cluster.restores``).
+"""
 
 MOVES_TAG: Final = "moves"
 """The name of the tag that counts the changes of a node's Raft address (``dkv.cluster.moves``)."""

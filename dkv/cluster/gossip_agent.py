@@ -2,7 +2,7 @@
 
 Invariant: a node keeps running even if its gossip agent cannot. The other nodes may still know another member under
 this node's name, such as this node itself before it lost its data. The agent then stops for a while and tries again,
-until they have given that member up.
+until the other nodes have declared that member dead.
 """
 
 from __future__ import annotations
@@ -47,10 +47,13 @@ SILENCE_S: Final = 5.0
 """How long the agent stays stopped after it found its name, or its port, taken."""
 
 LOOK_UP_AGAIN_S: Final = 2.0
-"""How often the node resolves its own host name. It is less than the others take to declare a silent member failed."""
+"""The interval at which the node resolves its own host name again.
+
+It is shorter than the time that the other nodes take to declare a silent member failed.
+"""
 
 LEAVE_S: Final = 5.0
-"""How long to wait for the others to hear that this node leaves. Serf takes about two seconds."""
+"""How long to wait until the other nodes have learnt that this node leaves. Serf takes about two seconds."""
 
 log = logging.getLogger(__name__)
 
@@ -78,10 +81,10 @@ class GossipAgent:
     ) -> None:
         """Create the agent without starting it.
 
-        ``cluster``: the id of this node's cluster, empty if it has none yet.
-        ``address``: the bound address. ``advertise``: the address that others are told, if it differs.
-        ``known``: the members of the last run. ``moves``: how often this node has moved, if that is known.
-        The callbacks are those of ``Agent``.
+        ``cluster``: the id of this node's cluster, empty if it has none yet. ``address``: the bound address.
+        ``advertise``: the address that is announced to other nodes, if it differs. ``known``: the members of the last
+        run. ``moves``: how often this node's Raft address has changed, if that is known. The callbacks are those of
+        ``Agent``.
         """
         self._me = me
         self._cluster = cluster

@@ -26,8 +26,9 @@ FORMAT = 1
 
 _TIME_DIGITS = 12
 _RANDOM_BYTES = 4
-"""The parts of a cluster id: ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_RANDOM_BYTES`` random
-bytes, as in a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
+"""A cluster id consists of ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_RANDOM_BYTES`` random bytes.
+
+That resembles a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
 them on in gossip, on links and in replies. Ids made by old versions are 16 random digits.
 """
 
@@ -37,7 +38,7 @@ _RESTORED = "-from-"
 _RECOVERED = "-after-"
 
 REPLACED_MAX = 4
-"""How many successive recoveries an id records. The id is one of gossip's tags, which have 512 bytes in all."""
+"""How many successive recoveries a cluster id records. The id is a gossip tag, and all tags share 512 bytes."""
 
 _SUCCESSOR = re.compile(rf"{_TIMED.pattern}{_RECOVERED}[0-9a-f-]{{8,100}}")
 
@@ -55,13 +56,17 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     founder: str
     format: int = FORMAT
     alone: bool = False
-    """Whether this node founded the cluster and has never admitted another. False in directories of older versions."""
+    """Whether this node founded the cluster and has never admitted another node. Older versions' data always have
+    False.
+    """
     replaced_by: str = ""
     """The id of the recovered cluster that has replaced this one, if any."""
 
     @property
     def origin(self) -> str:
-        """The suffix of the cluster with whose data this one began. It is empty for one that began without data."""
+        """The id suffix of the cluster from whose data this cluster was restored or recovered, or "" if it
+        began empty.
+        """
         return origin_of(self.cluster)
 
     @property
@@ -108,22 +113,22 @@ def is_recovered(cluster: str) -> bool:
 
 
 def replaces(cluster: str, other: str) -> bool:
-    """Whether ``cluster`` was recovered from ``other``, directly or indirectly. ``cluster`` may be any text."""
+    """Whether ``cluster`` was recovered from ``other``, directly or indirectly. ``cluster`` need not be a valid id."""
     return is_recovered(cluster) and _suffix(other) in _suffixes(cluster, _RECOVERED)
 
 
 def origin_of(cluster: str) -> str:
-    """Return the suffix of the cluster with whose data ``cluster`` began, or ""."""
+    """Return the id suffix of the cluster from whose data ``cluster`` was restored or recovered, or ""."""
     return next(iter(_suffixes(cluster, _RESTORED) + _suffixes(cluster, _RECOVERED)), "")
 
 
 def is_origin_of(cluster: str, other: str) -> bool:
-    """Whether ``other`` began with the data of ``cluster``."""
+    """Whether the cluster ``other`` was restored or recovered from the data of ``cluster``."""
     return bool(cluster) and _suffix(cluster) == origin_of(other)
 
 
 def own_part(cluster: str) -> str:
-    """Return the id without its lineage. That part is unique by itself."""
+    """Return a cluster id without its ``-from-…`` or ``-after-…`` part. The result is unique by itself."""
     return cluster.partition("-")[0]
 
 

@@ -19,7 +19,10 @@ CHECK_S: Final = 0.01
 """How often the leaders are looked up while any request waits. One timer serves all requests."""
 
 GRACE_S: Final = 0.1
-"""A request is given at least this long. A leader that has handed over answers what it has, and leaves no doubt."""
+"""The minimum time that a request waits for a leader's answer, even if the leader is replaced.
+
+A leader that has handed over still answers its open requests, so their outcome need not become unknown.
+"""
 
 
 def replaced(leader: str) -> LeadershipLost:
@@ -29,7 +32,7 @@ def replaced(leader: str) -> LeadershipLost:
 
 
 class LeaderWait:
-    """One request's wait for a leader. It is in the set ``waiting`` until its ``end``."""
+    """One request's wait for a leader's answer. It stays in the set ``waiting`` until ``end`` is called."""
 
     def __init__(self, waiting: set[LeaderWait], on_replaced: Callable[[], None], began_at: float) -> None:
         self._waiting = waiting
@@ -45,7 +48,7 @@ class LeaderWait:
 
 
 class LeaderChanges:
-    """The requests that wait for leaders. ``leader_of`` names a group's leader, or returns None."""
+    """Tracks the requests that wait for leaders' answers. ``leader_of`` returns a Raft group's leader, or None."""
 
     def __init__(self, leader_of: Callable[[GroupId], str | None]) -> None:
         self._leader_of = leader_of
@@ -53,7 +56,9 @@ class LeaderChanges:
         """The waits for each group and leader."""
 
     def watch(self, group: GroupId, leader: str, on_replaced: Callable[[], None]) -> LeaderWait:
-        """Call ``on_replaced`` if ``leader`` is replaced before the wait's ``end``, which the caller must call."""
+        """Return a wait that calls ``on_replaced`` if ``leader`` is replaced. The caller must call the wait's
+        ``end``.
+        """
         loop = asyncio.get_running_loop()
         if not self._waiting:
             loop.call_later(CHECK_S, self._check)

@@ -1,4 +1,4 @@
-"""The list of members that ``dkv recover`` left behind.
+"""The list of the old cluster's members that ``dkv recover`` did not take into the new cluster.
 
 It is stored in a system row (an internal key of the replicated store), so every node of the new cluster knows it.
 """
@@ -16,7 +16,9 @@ KEY: Final = SYSTEM_PREFIX + "lost-members"
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """A member of the replaced ``cluster``, with its last Raft address and the wall-clock time it was given up."""
+    """A member of the replaced ``cluster``, with its last Raft address and the wall-clock time of the recovery that
+    dropped it.
+    """
 
     cluster: str
     identity: str

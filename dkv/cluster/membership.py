@@ -3,9 +3,9 @@
 The *directory* is the replicated member list, with one row (an internal key of the store) for each member's addresses.
 Changes are requested by operators, by joining nodes and by ``autopilot_runner``.
 
-Invariants: a joining member gets its directory row first and its vote last, and a leaving one loses its vote first and
-its row last, so a voter's address is always known. A removal never leaves fewer live voters than a majority of those
-that stay. Each step may be repeated, so a change that a crash interrupts is finished by asking again.
+Invariants: a joining member gets its directory row first and its vote last. A leaving member loses its vote first and
+its row last. So a voter's address is always known. After a removal, a majority of the remaining voters is always alive.
+Each step is idempotent, so a change that a crash interrupts is finished by requesting it again.
 """
 
 from __future__ import annotations
@@ -119,15 +119,18 @@ class Membership:
         self._group = replica.group
         self._change = asyncio.Lock()
         self._leaving: list[str] = []
-        """The node's name for each request to leave or to remove that is running or waiting here."""
+        """The names of the nodes to be removed: one item for each request to leave or remove that is open at
+        this node.
+        """
         self._sightings: list[Sighting] = []
         self._call_at = float("-inf")
         self._rows: Mapping[str, Row] = {}
         self._addresses = PeerAddresses()
         self._links_check: asyncio.TimerHandle | None = None
         self._removed: set[NodeId] = set()
-        """The members that were removed, and that gossip does not yet count as left. Every node keeps them, since the
-        leader may restart meanwhile.
+        """The members that were removed, and that gossip does not yet list as having left.
+
+        Every node tracks them, not only the leader, since the leader may restart meanwhile.
         """
         self._closed = False
         self._record_not_alone = record_not_alone
@@ -137,11 +140,17 @@ class Membership:
         self.has_news = asyncio.Event()
         """Set when the directory or gossip's members change. The autopilot clears it."""
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
-        """Moves a member's replicas of the other Raft groups to other nodes. Called before it loses its vote here."""
+        """The callback that moves a member's replicas of the other Raft groups to other nodes.
+
+        It is called before the member loses its vote in this group.
+        """
         self.groups: Callable[[], Mapping[GroupId, Placement]] = dict
         """Returns the nodes of each Raft group, as the placement table has them."""
         self.transfer_leadership: Callable[[float], Awaitable[None]]
-        """Called with a deadline before the leader leaves. It keeps the leadership while all other voters leave too."""
+        """The callback that transfers the leadership before this node, as the leader, leaves. It takes a deadline.
+
+        It does not transfer the leadership as long as all other voters are leaving too.
+        """
 
     # ---- following the directory and gossip
 
@@ -168,9 +177,9 @@ class Membership:
         self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
     def _hear(self) -> bool:
-        """Give the directory the members that are alive in gossip, and return whether they have changed.
+        """Pass the members that are alive in gossip to the directory, and return whether they have changed.
 
-        A copy that a member has left behind is no member.
+        A process that runs on an outdated copy of a member's data directory is left out (``dkv.cluster.moves``).
         """
         ours = [each for each in self._sightings if each.cluster == self._cluster]
         if self._directory.is_complete:
@@ -216,7 +225,7 @@ class Membership:
     def on_foreign_peer(self, identity: NodeId) -> None:
         """Contact a member by gossip, because the node at its Raft address belongs to another cluster, or to none yet.
 
-        The member has probably lost its data. It then does not know this cluster, and would never make contact itself.
+        The member has probably lost its data. It then does not know this cluster, and would never contact it by itself.
         """
         alive = [each.member for each in self._sightings if each.is_alive]
         called = any(each.name == name_in(identity) and each.identity != identity for each in alive)
@@ -233,7 +242,9 @@ class Membership:
             self._gossip.call(name_in(identity))
 
     def caught_up(self) -> None:
-        """Note that this node's rows are up to date, so that the directory ignores members saved by earlier runs."""
+        """Record that this node's replicated member list is up to date. The members saved by earlier runs are then
+        ignored.
+        """
         self._directory.follow(members_in(self._replica.machine.system), complete=True)
         self._hear()
         self.refresh()
@@ -247,7 +258,9 @@ class Membership:
         self.has_news.set()
 
     def update_links(self) -> None:
-        """Tell the links which nodes to dial. Call also when a node has dialled this one."""
+        """Update the set of nodes to which this node connects. Also call this when another node has connected to this
+        one.
+        """
         if self._closed:
             return
         members = {member.identity: member.raft for member in self._directory.members()}
@@ -267,7 +280,9 @@ class Membership:
     # ---- joining
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:
-        """As the leader, write a joiner's row into the directory. The autopilot promotes it later. Idempotent."""
+        """As the leader, add a joining node to the replicated member list. The autopilot gives it a vote later.
+        Idempotent.
+        """
         self._require_leader()
         joiner = checked(MemberInfo(request.identity, request.name, request.rest, request.raft))
         async with self._one_change(deadline) as progress:
@@ -285,9 +300,11 @@ class Membership:
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     async def _refuse_copy(self, joiner: MemberInfo, deadline: float) -> None:
-        """Refuse a member's new address while it still answers at the old one: two copies could vote twice.
+        """Refuse a member's new address while the member still answers at its old one, since two copies could vote
+        twice.
 
-        Also refuse a copy from before the member's last move, which lacks its later votes and writes.
+        Also refuse a node that runs on a copy of the data directory from before the member's last change of address.
+        That copy lacks the member's later votes and writes.
         """
         if any(each.member == joiner and self.moves.is_left_behind(each) for each in self._sightings):
             raise MembershipRefused(_why_kept_out(joiner))
@@ -324,7 +341,10 @@ class Membership:
         return self._gives_way
 
     async def write_me(self, deadline: float) -> None:
-        """Write this node's own row if it is missing (at a new founder) or outdated (at a leader that has moved)."""
+        """Write this node's own entry in the member list if it is missing or outdated.
+
+        It is missing at a node that has just founded the cluster, and outdated at a leader whose address has changed.
+        """
         if self._directory.row(self._directory.me.identity) != self._directory.me:
             await self._write_row(self._directory.me, deadline)
 
@@ -338,14 +358,16 @@ class Membership:
         await self._drop(former.identity, deadline, progress)
 
     async def promote(self, identity: NodeId, deadline: float) -> None:
-        """Give a member a vote, once it has caught up. Other changes go on meanwhile, and its removal cancels this."""
+        """Give a member a vote once it has caught up. Other changes may run meanwhile, and removing the member cancels
+        this.
+        """
         async with self._one_change(deadline):
             if self._directory.row(identity) is None:
                 raise MembershipRefused(f"{identity} was removed before it became a voter.")
         await self._host.add_voter(self._group, identity, deadline)
 
     async def demote(self, identity: NodeId, deadline: float) -> None:
-        """Take a failed voter's vote. It keeps its row, so it is promoted again if it returns."""
+        """Remove a failed voter's vote. It stays in the member list, so it is promoted again if it returns."""
         voters = self._replica.voters
         async with self._one_change(deadline):
             await self._check_removal(identity, deadline)
@@ -356,7 +378,7 @@ class Membership:
     # ---- upgrades
 
     def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
-        """Map the name of each member that keeps the cluster below the feature level ``level`` to the reason.
+        """Return, by name, why each member that does not support the feature level ``level`` holds the cluster back.
 
         The result is empty once the cluster has reached that level.
         """
@@ -402,10 +424,10 @@ class Membership:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node has applied the loss of both its vote and its row.
+        """Whether this node has applied both the removal of its vote and its removal from the member list.
 
-        The vote alone is not enough. A node that was only demoted is promoted again, and so is one whose removal a
-        failure of the leader has interrupted.
+        The loss of the vote alone is not enough. A node that was only demoted is promoted again. So is a node whose
+        removal was interrupted by a failure of the leader.
         """
         return self._replica.role() is Role.REMOVED and self._directory.row(self._replica.me) is None
 
@@ -414,7 +436,7 @@ class Membership:
         return self.is_being_removed(self._directory.me.identity)
 
     def is_being_removed(self, identity: NodeId) -> bool:
-        """Whether a request to remove the node, or its own to leave, is running or waiting here."""
+        """Whether a request to remove the node ``identity``, or its own request to leave, is open at this node."""
         return name_in(identity) in self._leaving
 
     async def remove(self, name: str, deadline: float) -> None:
@@ -480,7 +502,9 @@ class Membership:
         return "This node timed out waiting for a leader to remove it; retry."
 
     async def _step_down_to_leave(self, deadline: float) -> None:
-        """Transfer the leadership after the removals that were requested earlier."""
+        """Wait for the removals that were requested earlier, check that this node may leave, and transfer the
+        leadership.
+        """
         async with self._one_change(deadline):
             await self._check_removal(self._replica.me, deadline)
             await self.transfer_leadership(deadline)
@@ -520,9 +544,10 @@ class Membership:
             raise MembershipRefused(refusal)
 
     def _force_leave(self) -> None:
-        """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them.
+        """Mark removed members that have failed as "left" in gossip, so that gossip stops trying to reach them.
 
-        A member that died just before its removal is still alive in gossip, and is marked once it has failed.
+        A member that died just before its removal is still alive in gossip. It is marked later, once gossip reports it
+        as failed.
         """
         removed = [each for each in self._sightings if each.member.identity in self._removed]
         self._removed = {each.member.identity for each in removed if each.status not in (Status.FAILED, Status.LEFT)}
@@ -534,7 +559,9 @@ class Membership:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a change is in progress. The autopilot must wait: it would promote a member that is half removed."""
+        """Whether a membership change is in progress. The autopilot must then wait, or it could promote a half-removed
+        member.
+        """
         return self._change.locked()
 
     def picture(self) -> Picture:
@@ -582,7 +609,10 @@ class Membership:
 
     @asynccontextmanager
     async def _one_change(self, deadline: float) -> AsyncIterator[Progress]:
-        """Wait for earlier changes, including those that a timeout or a former leader has left in the log."""
+        """Run the ``with`` block as the only membership change, after all earlier changes have finished.
+
+        That includes changes that are still in the log after a timeout, or from a former leader.
+        """
         try:
             async with asyncio.timeout(max(0.0, deadline - self._clock.now())):
                 await self._change.acquire()

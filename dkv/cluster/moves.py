@@ -1,15 +1,16 @@
-"""Tells a member's data directory from a copy that it left behind when it moved to another address.
+"""Distinguishes a member's current data directory from an old copy that stayed at its former address.
 
 Such a copy lacks the member's later votes and writes. If it boots while the member is down, it could form a majority
 that loses acknowledged writes. So a data directory counts its *moves*, the changes of its Raft address, and gossip
 carries the count. Each peer records the last move of every member in ``moves.json``.
 
-Invariants: a node's count is on disk before it is announced. A peer records a move only once the member's row has the
-new address, so a refused duplicate cannot lock out its original. From then on the peer follows that member to another
-address only for a higher count. It never dials the copy, which therefore gets neither votes nor entries from it.
+Invariants: a node's count is on disk before it is announced. A peer records a move only once the replicated member list
+has the new address, so a duplicate that the cluster has refused cannot lock out the original node. From then on, the
+peer accepts another address for that member only with a higher count. It never connects to the old copy, which
+therefore gets neither votes nor entries from it.
 
-A node that announces no count is followed anywhere. Versions before 0.17 announce none. Nor does a node whose file is
-missing or damaged, until the cluster has accepted it and its peers have told it the count.
+A node that announces no count is accepted at any address. Versions before 0.17 announce no count. A node whose file is
+missing or damaged announces none either, until the cluster has accepted it and it has learnt its count from its peers.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ log = logging.getLogger(__name__)
 
 
 class _Stored(msgspec.Struct, frozen=True):
-    """The content of the file. It has a checksum, because a wrong count or address could lock a member out."""
+    """The content of ``moves.json``. It has a checksum, because a wrong count or address could lock a member out."""
 
     moves: dict[str, Move]
     crc: int
@@ -44,9 +45,9 @@ def _crc(moves: Mapping[str, Move]) -> int:
 
 
 class Moves:
-    """The last known move of each member that has moved, and this node's own count. It does no I/O.
+    """The last known change of address (*move*) of each member, and this node's own count of moves. It does no I/O.
 
-    ``on_change`` is called when the file is to be written anew.
+    ``on_change`` is called when ``moves.json`` must be rewritten.
     """
 
     def __init__(self, me: MemberInfo, stored: Mapping[str, Move]) -> None:
@@ -55,11 +56,11 @@ class Moves:
         self._peers = {identity: move for identity, move in stored.items() if identity != me.identity}
         self.on_change: Callable[[], None] = lambda: None
         self.own_count: int | None = None
-        """The count that this node announces, or None while it is unknown."""
+        """How often this node's Raft address has changed, as it announces in gossip, or None while that is unknown."""
         if (last := stored.get(me.identity)) is not None:
             self.own_count = last.count_at(me.raft)
         self.is_saved = self._all() == stored
-        """Whether the file is up to date when the node starts."""
+        """Whether ``moves.json`` was already up to date when the node started."""
 
     def _all(self) -> dict[str, Move]:
         if self.own_count is None:
@@ -67,7 +68,7 @@ class Moves:
         return self._peers | {self._me.identity: Move(self._me.rest, self._me.raft, self.own_count)}
 
     def last_of(self, identity: str) -> Move | None:
-        """Return a member's last move, or None if it is not known to have moved."""
+        """Return a member's last change of address, or None if none is known."""
         last = self._all().get(identity)
         return last if last is not None and last.count else None
 
@@ -76,14 +77,17 @@ class Moves:
         return [MemberInfo(node, name_in(node), move.rest, move.raft) for node, move in self._peers.items()]
 
     def is_left_behind(self, seen: Sighting) -> bool:
-        """Whether the process that gossip reports runs on a data directory from before its member's last move."""
+        """Whether the node that gossip reports runs on a copy of a data directory from before the member's last change
+        of address.
+        """
         last = self._peers.get(seen.member.identity)
         return last is not None and last.supersedes(seen.member.raft, seen.moves)
 
     def follow(self, rows: Iterable[MemberInfo], seen: Iterable[Sighting]) -> None:
-        """Record the moves that the cluster has accepted.
+        """Record the changes of address that the cluster has accepted into its member list, ``rows``.
 
-        ``rows`` must be up to date. Rows that are replayed after a restart may be from before a recorded move.
+        ``rows`` must be up to date. Rows that are replayed from the log after a restart may be older than a change that
+        is already recorded.
         """
         by_addresses = {each.member: each for each in seen}
         peers = {}
@@ -106,7 +110,10 @@ class Moves:
         return 0 if has_moved_uncounted else last.count
 
     def recover_own_count(self, recorded: Iterable[Move]) -> None:
-        """Take the unknown count from the peers' records of this node. Call once the cluster has accepted it."""
+        """Restore this node's lost count of address changes from what its peers have ``recorded`` about it.
+
+        Call this only once the cluster has accepted this node.
+        """
         self.own_count = max((move.count_at(self._me.raft) for move in recorded), default=0)
         self.on_change()
 
@@ -116,7 +123,7 @@ class Moves:
 
 
 def new_moves(me: MemberInfo) -> Moves:
-    """Return the moves of a node that starts with an empty data directory."""
+    """Return the initial record of address changes for a node that starts with an empty data directory."""
     moves = Moves(me, {})
     moves.own_count = 0
     moves.is_saved = False
@@ -124,7 +131,9 @@ def new_moves(me: MemberInfo) -> Moves:
 
 
 def load_moves(directory: Path, me: MemberInfo) -> Moves:
-    """Read the moves that a data directory has recorded. If the file is missing or damaged, none are known."""
+    """Read the address changes that are recorded in ``moves.json``. If the file is missing or damaged, none
+    are known.
+    """
     path = directory / MOVES_FILE
     try:
         stored = msgspec.json.decode(path.read_bytes(), type=_Stored)
@@ -139,7 +148,9 @@ def load_moves(directory: Path, me: MemberInfo) -> Moves:
 
 
 def save_own_move(directory: Path, moves: Moves, files: Files) -> None:
-    """Make this node's count durable, before it is announced. If that fails, the node announces none."""
+    """Write this node's count of address changes durably, before it is announced. If that fails, no count is
+    announced.
+    """
     if moves.is_saved:
         return
     path = directory / MOVES_FILE

@@ -1,8 +1,9 @@
-"""Decides which nodes this one dials. It does no I/O.
+"""Decides to which nodes this node connects. It does no I/O.
 
-A link carries messages one way, so a node can answer only the peers that it dials itself. Its own member list is not
-enough for that. A node that was cut off during a join does not list the new member, which may be the leader by now, or
-need its vote. So a node also dials its *callers*: the nodes that have dialled it and passed the cluster's handshake.
+A link carries messages one way, so a node can answer only the peers to which it has connected itself. Connecting only
+to the nodes in its own member list is not enough. A node that was cut off during a join does not list the new member,
+which may be the leader by now, or may need this node's vote. So a node also connects to its *callers*: the nodes that
+have connected to it and passed the cluster's handshake.
 
 Invariant: gossip only supplies a caller's address. A link grants no vote, since Raft takes the voters from its log.
 """
@@ -19,7 +20,9 @@ FORMER_ADDRESS_KEPT_S: Final = 10.0
 
 
 class PeerAddresses:
-    """The Raft addresses of the members, of the members that were just removed, and of the callers."""
+    """The Raft addresses of the members, of members that were just removed, and of other nodes that have connected
+    here.
+    """
 
     def __init__(self) -> None:
         self._members: Mapping[NodeId, str] = {}
@@ -27,7 +30,7 @@ class PeerAddresses:
         """The address of each former member, and the time until which it is dialled."""
 
     def update(self, members: Mapping[NodeId, str], callers: Mapping[NodeId, str], now: float) -> dict[NodeId, str]:
-        """Return the addresses to dial. Call again after a while if they include others than the members'."""
+        """Return the addresses to connect to, by node. If they include non-members, call this again after a while."""
         for node, address in self._members.items():
             if node not in members:
                 self._former[node] = (address, now + FORMER_ADDRESS_KEPT_S)

@@ -33,11 +33,14 @@ class Move(msgspec.Struct, frozen=True):
     count: int
 
     def count_at(self, raft: str) -> int:
-        """Return the member's count if it now runs at ``raft``."""
+        """Return the member's count of address changes, given that it now runs at the Raft address ``raft``."""
         return self.count if raft == self.raft else self.count + 1
 
     def supersedes(self, raft: str, count: int | None) -> bool:
-        """Whether a process of that member, at ``raft`` and with its own ``count``, knows nothing of this move."""
+        """Whether a process of this member is an outdated copy from before this change of address.
+
+        ``raft`` is the process's Raft address, and ``count`` is the number of address changes that it announces.
+        """
         return raft != self.raft and count is not None and count <= self.count
 
 
@@ -56,7 +59,9 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 class Nodes(msgspec.Struct, frozen=True):
-    """The fields of ``GET /nodes`` that are needed here. ``node`` is the name of the node that answered."""
+    """The fields of ``GET /nodes`` that the decision to join another cluster needs. ``node`` names the
+    answering node.
+    """
 
     node: str
     cluster: str
@@ -69,7 +74,7 @@ class Nodes(msgspec.Struct, frozen=True):
 
     @property
     def is_leaders(self) -> bool:
-        """Whether the leader itself has answered."""
+        """Whether this member list comes from the leader itself."""
         return self.leader is not None and self.leader.id == self.node
 
 
@@ -88,7 +93,9 @@ class Ours(NamedTuple):
 
 
 class Step(StrEnum):
-    """What to do about another cluster. ``WAIT``: it lists this node as a member, but cannot admit it now."""
+    """What this node does about another cluster. ``WAIT`` means that the cluster lists this node, but cannot admit it
+    now.
+    """
 
     JOIN = "join"
     WAIT = "wait"
@@ -96,16 +103,19 @@ class Step(StrEnum):
 
 
 class Judgement(NamedTuple):
-    """The result of ``judge``. ``reason`` is whole sentences for the log, or empty if there is nothing to explain."""
+    """The result of ``judge``. ``reason`` is a complete message for the log, or empty if there is nothing to
+    explain.
+    """
 
     step: Step
     reason: str
 
 
 def judge(ours: Ours, theirs: Nodes) -> Judgement:
-    """Decide whether to join the other cluster.
+    """Decide whether this node abandons its own cluster and joins the other one.
 
-    ``theirs`` is the answer of its leader, or of another member if that member knows of no leader.
+    ``theirs`` is the reply to ``GET /nodes`` from the other cluster's leader, or from another of its members if that
+    member knows of no leader.
     """
     me = ours.me
     former = next((each for each in theirs.members if each.id == me.name and each.identity != me.identity), None)

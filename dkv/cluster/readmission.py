@@ -1,8 +1,8 @@
 """Decides whether a damaged node may discard its data and rejoin, from the leader's view of the cluster. No I/O.
 
-``dkv.node.mending`` is the caller. A node has one identity for all Raft groups, so rejoining under a new one removes it
-from every group in which it votes. Its data may be the last copy of some writes, unless each of those groups has a
-leader and a majority without it.
+``dkv.node.mending`` is the caller. A node has one identity for all Raft groups, so rejoining under a new identity
+removes it from every group in which it votes. That is safe only if each of those groups has a leader and a majority
+without this node. Otherwise its data may be the last copy of some writes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ _RECOVER: Final = (
 
 
 class Former(NamedTuple):
-    """The damaged node as it was. ``identity`` and ``cluster`` are empty if the damage has destroyed them too."""
+    """The damaged node's identity before the damage. ``identity`` and ``cluster`` are empty if they were
+    destroyed too.
+    """
 
     name: str
     identity: str = ""
@@ -88,7 +90,7 @@ class Readmission(NamedTuple):
 
 
 def unanswered(others: Others) -> Readmission:
-    """Return the decision to wait, for when no member has told this node the state of the cluster."""
+    """Return the decision to wait, for the case that no member has reported the state of the cluster to this node."""
     if not any(others):
         text = "it knows of no other member, so its directory may hold the only copy of the data"
         return Readmission(Step.WAIT, f"{text}. {_MEANWHILE} Stop it; {_RESTORE}")
@@ -110,7 +112,7 @@ def _names(names: Collection[str]) -> str:
 
 
 def concerns(former: Former, nodes: Nodes) -> bool:
-    """Whether ``nodes`` is an answer of this node's cluster, or of the one that has replaced it."""
+    """Whether the member list ``nodes`` comes from this node's cluster, or from the cluster that has replaced it."""
     if not former.cluster:
         return _listed(former, nodes) is not None
     return nodes.cluster == former.cluster or replaces(nodes.cluster, former.cluster)

@@ -1,12 +1,14 @@
-"""Decides whether a lone restored node *yields*: refuses requests, because a related cluster serves. It does no I/O.
+"""Decides whether a restored single node *yields*: refuses requests in favour of a related cluster. It does no I/O.
 
-Each ``dkv restore`` makes a cluster of its own. So restoring on every node, or on one beside its running cluster, would
-give clients several stores behind one list of addresses. ``dkv.node.yielding`` finds these *rivals*.
+Each ``dkv restore`` makes a new cluster. Restoring on every node, or on one node while the original cluster still runs,
+would thus give clients several stores behind one list of addresses. ``dkv.node.yielding`` finds these related clusters
+(*rivals*).
 
-Invariants: a cluster with a second member never yields. Of lone nodes that see each other, exactly one ends up serving.
-A node yields whenever a node of the original, or of a related cluster with several members, answers. That cluster need
-not have a leader, since its other nodes may be rebooting. So the node decides the same way after its own restart.
-A node does not resume just because the restored cluster to which it yields is out of reach.
+Invariants: a cluster with a second member never yields. Among restored single nodes that see each other, exactly one
+ends up serving. A node yields whenever a node of the original cluster, or of a related cluster with several members,
+answers. That cluster need not have a leader, since its other nodes may be rebooting. So the node makes the same
+decision after its own restart. A node that yields to another restored cluster does not resume serving merely because
+that cluster is unreachable.
 """
 
 from __future__ import annotations
@@ -20,13 +22,16 @@ import msgspec
 from dkv.cluster.identity import is_origin_of
 
 RESUME_S: Final = 10.0
-"""A node serves again once all nodes of the original cluster have been silent for this long."""
+"""A restored node that yields to the original cluster serves again once all its nodes have been silent for
+this long.
+"""
 
 
 class LoneRestore(msgspec.Struct, frozen=True):
-    """The field ``restore`` of ``/status``, which only a node that may yield has.
+    """The field ``restore`` of ``/status``. Only a restored node that is still alone in its cluster has it.
 
-    ``writes``: how many writes of clients it has accepted, roughly. ``yields_to``: a cluster's id, or "".
+    ``writes`` is roughly the number of clients' writes that the node has accepted. ``yields_to`` is the id of the
+    cluster in whose favour the node refuses requests, or "".
     """
 
     writes: int = 0
@@ -34,9 +39,10 @@ class LoneRestore(msgspec.Struct, frozen=True):
 
 
 class Rival(NamedTuple):
-    """What a node of the original cluster, or of another one made from its data, says about itself.
+    """The status that a node of a related cluster reports: the original cluster, or another one made from its data.
 
-    ``has_started``: until it has, a node does not report ``restore``, so it is unknown whether it is alone.
+    A node reports ``restore`` only once it ``has_started``. Until then it is unknown whether it is alone in its
+    cluster.
     """
 
     cluster: str
@@ -45,7 +51,10 @@ class Rival(NamedTuple):
 
 
 class YieldRule:
-    """The decision of the only node of ``cluster``. ``yields_to`` is a cluster's id, or "" while the node serves."""
+    """Decides whether the only node of the restored ``cluster`` refuses requests in favour of another cluster.
+
+    ``yields_to`` is that other cluster's id, or "" while the node serves.
+    """
 
     def __init__(self, cluster: str) -> None:
         self.yields_to = ""
@@ -53,9 +62,11 @@ class YieldRule:
         self._answered_at = -inf
 
     def decide(self, writes: int, rivals: Sequence[Rival], now: float, *, is_gone: bool = False) -> None:
-        """Update ``yields_to``, given this node's count of writes, and the rivals that have just answered.
+        """Update ``yields_to``, given this node's count of writes, and the nodes of related clusters that have just
+        answered.
 
-        ``is_gone`` says that all addresses of the cluster to which this node yields have answered without that cluster.
+        ``is_gone`` says that every address of the cluster to which this node yields has answered, and none of them
+        belongs to that cluster any more.
         """
         established = [rival.cluster for rival in rivals if self._is_established(rival)]
         lone = {rival.cluster: rival.restore for rival in rivals if rival.restore is not None}
@@ -73,14 +84,20 @@ class YieldRule:
             self.yields_to = "" if best == self._cluster else best
 
     def _is_established(self, rival: Rival) -> bool:
-        """Whether this node yields to ``rival`` whatever writes it has, because that cluster never yields to it."""
+        """Whether ``rival`` belongs to the original cluster, or to a cluster with several members.
+
+        Such a cluster never yields to this node, so this node yields to it, however many writes it has accepted itself.
+        """
         has_other_members = rival.has_started and rival.restore is None
         return has_other_members or is_origin_of(rival.cluster, self._cluster)
 
     def _candidates(self, lone: dict[str, LoneRestore], gone: str) -> list[str]:
-        """Return the clusters among which the serving one is chosen, or none if it is out of reach.
+        """Return the restored single-node clusters among which the serving one is chosen.
 
-        Counts change while nodes compare them, so two may yield to each other. The choice is then made again.
+        The list is empty if the cluster that serves is unreachable.
+
+        The counts of writes change while the nodes compare them, so two nodes may yield to each other. The choice is
+        then made again.
         """
         if serving := [cluster for cluster, each in lone.items() if not each.yields_to]:
             return serving

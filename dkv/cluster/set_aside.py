@@ -34,14 +34,17 @@ RECORD: Final = "about.json"
 FOLDER: Final = "set-aside-"
 
 DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, CLOSED_PREFIX)
-"""The name prefixes of the files that are moved. Other files belong to no cluster, or not to dkv (``lost+found``).
-Gossip's file of known members is not moved either, so a node that is started on the subfolder for inspection does not
-contact the other nodes.
+"""The name prefixes of the files that are moved into the subfolder.
+
+Other files are independent of the cluster, or are not dkv's (``lost+found``). Gossip's file of known members is not
+moved either, so a node that is started on the subfolder for inspection does not contact the other nodes.
 """
 
 DAMAGED_KEPT: Final = 2
-"""How many folders of damaged data are kept. A healthy majority had all of those data, so the folders are only for
-diagnosis, and they must not fill up a disk that keeps failing.
+"""How many folders of damaged data are kept.
+
+A healthy majority had all of those data, so the folders are only for diagnosis. They must not fill up a disk that keeps
+failing.
 """
 
 log = logging.getLogger(__name__)
@@ -149,9 +152,10 @@ def with_room_advice(failure: str, data_dir: Path) -> str:
 
 
 def was_member(data_dir: Path) -> bool:
-    """Return whether data were ever set aside here. If so, the node must join a cluster, and never found one.
+    """Return whether this data directory has a subfolder of data that were set aside earlier.
 
-    Any such folder counts, even one without a readable record.
+    If so, the node must join a cluster, and must never create a new one. Any such folder counts, even one without a
+    readable record.
     """
     return any(data_dir.glob(f"{FOLDER}*/"))
 

@@ -24,7 +24,9 @@ RETRY_TURNS = 1000
 def lagging(
     me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
 ) -> Mapping[str, str]:
-    """Map the name of each member that keeps the cluster below the feature level ``level`` to the reason."""
+    """Return, by name, why each member that is not known to support the feature level ``level`` holds the
+    cluster back.
+    """
     alive = {seen.member.identity: seen for seen in sightings if seen.is_alive}
     found: dict[str, str] = {}
     for member in sorted(set(members) - {me}):

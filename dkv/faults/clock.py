@@ -66,8 +66,10 @@ class FaultyClock:
         # The linear function and its lower bound share one tuple, so that other threads see them change together.
         self._course = _Line(start := true.now(), start, 1.0), float("-inf")
         self.now: Callable[[], float] = partial(true.now)
-        """Returns the time. A turn reads the time dozens of times, so until the first fault this calls the true clock
-        with no interpreted code in between. It is always the same object, because callers may keep it.
+        """The function that returns this clock's time. It is always the same object, because callers may keep it.
+
+        Each round of Raft's processing reads the time dozens of times. So until the first fault, this calls the true
+        clock with no interpreted code in between.
         """
 
     def _drifted_now(self) -> float:
@@ -76,7 +78,9 @@ class FaultyClock:
         return max(floor, line.at(self._true.now()))
 
     def until(self, due: float) -> float:
-        """Return the real seconds until ``due``. The result holds until the next ``drift``."""
+        """Return the real seconds until this clock shows ``due``. The result is valid until the next call of
+        ``drift``.
+        """
         line, floor = self._course
         return 0.0 if due <= floor else max(0.0, (due - line.at(self._true.now())) / line.rate)
 

@@ -75,7 +75,9 @@ class Renames:
         return self._take({new for _, new in self._pending if new.parent == directory})
 
     def take_of(self, path: Path) -> list[tuple[Path, Path]]:
-        """Remove and return the renames from or to ``path``, with all that are chained to them."""
+        """Remove and return the renames from or to ``path``, and all renames that are linked to those by a
+        shared name.
+        """
         names = {path}
         for _ in self._pending:
             names.update(name for pair in self._pending if names.intersection(pair) for name in pair)
@@ -113,7 +115,9 @@ class Unflushed:
         self.size_bytes = max(self.size_bytes, offset + len(data))
 
     def read(self, offset: int, size_bytes: int, read_base: ReadAt) -> bytes:
-        """Read with all changes applied. Bytes on disk beyond the old size, from torn writes, are ignored."""
+        """Read the file with all unflushed writes applied. Bytes that torn writes left on disk beyond the old size are
+        ignored.
+        """
         end = min(offset + size_bytes, self.size_bytes)
         if end <= offset:
             return b""
@@ -425,12 +429,15 @@ def _inode(stat: os.stat_result) -> Inode:
 
 
 FSYNC_DELAY_S_MAX = 60.0
-"""The longest fsync delay that can be injected. A slower disk amounts to a paused process, and requests to the fault
-port itself have to wait for the fsync.
+"""The longest fsync delay that can be injected.
+
+A slower disk would amount to a paused process. Also, requests to the fault port itself have to wait for the fsync.
 """
 
 STALL_S_MIN = 1.0
-"""A torn write whose flush is delayed for this long is logged, so that the testbed can cut the power meanwhile."""
+"""If the fsync after a torn write is delayed at least this long, that is logged, so that the testbed can cut
+the power.
+"""
 SECTOR_BYTES = 512
 
 
@@ -456,14 +463,16 @@ class DiskFaults:
         sleep: Callable[[float], None] = time.sleep,
         base_delay_s: float = 0.0,
     ) -> None:
-        """``base_delay_s`` is added to each fsync of the sound disk too. It counts as no effect."""
+        """``base_delay_s`` is added to every fsync, even if no fault is set. It is not counted in ``effects``."""
         self._base_delay_s = base_delay_s
         self.lock = threading.RLock()
         """Held while bytes move between memory and disk, never during an fsync."""
         self.state = DiskState()
         self.is_sound = True
-        """Whether no fault is set and nothing is only in memory, so that the log's commits go straight to the file. A
-        write that is under way when a fault is set counts as made before that.
+        """Whether no fault is set and no write is held in memory, so that the log's commits can go straight to the
+        file.
+
+        A write that is in progress when a fault is set is treated as if it had been made before the fault.
         """
         self.files = FaultyFiles(self)
         self.open_files: set[FaultyFile] = set()
@@ -505,7 +514,9 @@ class DiskFaults:
         return state
 
     def flush(self) -> None:
-        """Write out, without fsync, what is only in memory, as the operating system does sooner or later."""
+        """Write all changes that are held in memory to the real files, without fsync, as an operating system eventually
+        does.
+        """
         with self.lock:
             for file in list(self.open_files):
                 file.flush()
@@ -551,7 +562,7 @@ class DiskFaults:
         self._torn = raw, offset + length, data[length:]
 
     def forget(self, raw: RawFile) -> None:
-        """Drop the rest of the file's torn write, because the file was flushed or deleted."""
+        """Discard the unwritten remainder of the file's torn write, because the file was flushed or deleted."""
         if self._torn is not None and self._torn[0] is raw:
             self._torn = None
 

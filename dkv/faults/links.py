@@ -1,17 +1,18 @@
-"""Injected link faults: rules by peer and direction, and the *shapers* (delay queues) that apply them to traffic.
+"""Injected link faults: the rules for each peer and direction, and the delay queues that apply them.
 
-A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic
-that goes that way: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in
-``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}``.
+A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic in
+that direction: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in ``{"n2":
+{"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}``. Each delay queue is a ``Shaper``.
 
-A *cut* acts like dropped packets: nothing arrives, no error is raised, new connections are not established, and a close
-does not reach the other side (``close_when_healed``).
+A *cut* acts like dropped packets: nothing arrives, no error is raised, and new connections are not established. The
+peer does not see that a connection was closed until the cut ends (``close_when_healed``).
 
-The *base delay* is that of sound links, which rules add to. It is applied on receipt: a leader sends an entry and then
-blocks in its flush, so a delay at the sender would last as long as that flush.
+The *base delay* is the latency of a link without faults, and the rules add to it. The receiver applies it. A leader
+sends an entry and then blocks in its disk flush, so a delay at the sender would last as long as that flush.
 
-Invariant: rules act on this node only. A cut that is set at both ends (``send`` here, ``receive`` there) holds even if
-a process dies. With a cut at one end only, the operating system still reports that death to the other side.
+Invariant: rules act on this node only. A cut that is set at both ends (``send`` on this node, ``receive`` on the peer)
+holds even if a process dies. If the cut is set at one end only, the operating system still reports the death of that
+process to the other end.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ T = TypeVar("T")
 
 
 class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The faults of one direction of a link. Those in ``messages`` apply first, to the named message types."""
+    """The faults injected into one direction of a link, for all traffic and for single message types.
+
+    ``messages`` maps a message type to extra faults, which are applied before the faults for all traffic.
+    """
 
     messages: dict[str, Shape] = msgspec.field(default_factory=dict)
 
@@ -68,7 +72,7 @@ class Sorter(Generic[T]):
 
     @property
     def is_straight(self) -> bool:
-        """Whether traffic of every type would now pass unchanged."""
+        """Whether traffic of every message type would now pass without any delay or fault."""
         return self._common.is_straight and all(pipe.is_straight for pipe in self._own.values())
 
     @property
@@ -77,7 +81,7 @@ class Sorter(Generic[T]):
 
     @property
     def effects(self) -> dict[str, int]:
-        """The count of each effect. Types with their own rule have keys such as ``Vote lost``."""
+        """How often each fault effect occurred. For a message type with its own rule, the key is like ``Vote lost``."""
         own = {f"{name} {effect}": n for name, pipe in self._own.items() for effect, n in pipe.effects.items()}
         return {**self._common.effects, **own}
 
@@ -126,10 +130,14 @@ descriptors.
 
 PART_S = 0.05
 PART_BYTES_MIN = 4096
-"""On a narrowed link a message passes in parts of this duration. The least size bounds the parts of a full queue."""
+"""The minimum size of the parts into which a message is split on a link with limited bandwidth.
+
+A part normally holds the bytes that the link carries in ``PART_S`` seconds. The minimum size limits the number of parts
+in a full queue.
+"""
 
 RESEND_S = 0.2
-"""A lost HTTP request or reply is sent again after this time, which is TCP's least retransmission timeout on Linux."""
+"""The time after which a lost HTTP request or reply is resent: TCP's minimum retransmission timeout on Linux."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -156,17 +164,26 @@ class Transport(Protocol):
 
 
 class Shaper:
-    """Applies the faults to one direction of one link. Its items are callbacks, which a timer calls when due."""
+    """A delay queue that applies the injected faults to one direction of one link.
+
+    Each queued item is a callback that delivers a piece of traffic. A timer calls it at its simulated arrival time.
+    """
 
     def __init__(self, pipe: Sorter[Callable[[], object]], clock: Clock, timers: Timers) -> None:
-        """``clock`` must be the real clock, without injected faults, because the event loop does the waiting."""
+        """Create the shaper. ``clock`` must be the real clock, without injected clock faults.
+
+        The reason is that the delays are waited out on the event loop, which runs in real time.
+        """
         self._clock = clock
         self._pipe = pipe
         self._timers = timers
         self._timer: Handle | None = None
         self._timer_due = NEVER
         self.is_straight = self._pipe.is_straight
-        """Whether the shaper has no effect now, so that callers may bypass it. It is stored, as each message asks."""
+        """Whether the shaper currently neither delays nor changes traffic, so that callers may bypass it.
+
+        The value is cached because it is read for every message.
+        """
 
     @property
     def is_cut(self) -> bool:
@@ -189,9 +206,10 @@ class Shaper:
             self._deliver_due()
 
     def put_leading_parts(self, on_part: Callable[[], object], size_bytes: int) -> int:
-        """Put all parts of a message but its last on a narrowed link, and return the size of the last.
+        """Split a message for a bandwidth-limited link, queue all parts except the last, and return the last's size.
 
-        ``on_part`` is called as each has passed. The caller then puts the message itself, with the returned size.
+        ``on_part`` is called each time a part has crossed the link. The caller must then queue the message itself with
+        ``put``, using the returned size.
         """
         rate_bytes_s = self._pipe.course.rate_bytes_s
         if rate_bytes_s is None:
@@ -234,7 +252,7 @@ class Shaper:
 
 
 class LinkFaults:
-    """One node's link faults, and the shapers that apply them."""
+    """The network faults injected into one node's links, and the delay queues (``Shaper``) that apply them."""
 
     def __init__(
         self,
@@ -285,7 +303,7 @@ class LinkFaults:
         self._changed = asyncio.Event()
 
     def heal(self) -> None:
-        """Remove all rules, and deliver what was held."""
+        """Remove all link fault rules, and deliver the traffic that they held back."""
         self.set({})
 
     def status(self) -> dict[str, Any]:
@@ -324,10 +342,11 @@ class LinkFaults:
             await self._changed.wait()
 
     async def cross(self, name: str, size_bytes: int = 0, *, is_reply: bool = False) -> None:
-        """Wait as long as an HTTP request of this node to ``name``, or the reply, takes to cross the link.
+        """Wait for the simulated time that an HTTP request to the node ``name``, or its reply, needs on the link.
 
-        The other node applies no rules to HTTP, so the worse of this node's two directions stands for both. The
-        caller's timeout limits the wait, and a change of the rules applies to what has not crossed yet.
+        The other node applies no fault rules to HTTP. So this node compares its own send and receive rules, and uses
+        the worse one for both directions. Only the caller's timeout limits the wait. A change of the rules also affects
+        a request or reply that is still waiting here.
         """
         rules = self._rules.get(name, _NONE)
         delay_s = self.base_delay_s(Direction.RECEIVE) + max(rules.send.delay_s, rules.receive.delay_s)
@@ -339,7 +358,10 @@ class LinkFaults:
             await self.passage(name)
 
     async def _wait_bandwidth(self, name: str, size_bytes: float, direction: Direction) -> None:
-        """Concurrent requests share the bandwidth, by sending their parts in turn."""
+        """Wait as long as ``size_bytes`` need on a link with limited bandwidth.
+
+        Concurrent requests share the bandwidth: each is split into parts, and the requests take turns to send one part.
+        """
         while size_bytes > 0 and self._least_rate_bytes_s(name):
             async with self._http_turns[name, direction]:
                 if rate_bytes_s := self._least_rate_bytes_s(name):
@@ -356,7 +378,9 @@ class LinkFaults:
             await self.timers.sleep(RESEND_S)
 
     def shaper(self, name: str, direction: Direction) -> Shaper:
-        """Create a shaper. Release it with ``close_shaper``."""
+        """Create the delay queue that applies the faults for one peer and direction. Release it with
+        ``close_shaper``.
+        """
         course = self.shape(name, direction)
         shaper = Shaper(Sorter(self._rng, course, self.base_delay_s(direction)), self._clock, self.timers)
         self._shapers[shaper] = (name, direction)
@@ -382,7 +406,7 @@ class LinkFaults:
             self._held_open.popleft()[1].abort()
 
     def close(self) -> None:
-        """Close all connections that are held open, because the node stops."""
+        """At node shutdown, abort the connections that were kept open to hide their close from a cut-off peer."""
         self._closing = True
         while self._held_open:
             self._held_open.popleft()[1].abort()
@@ -402,5 +426,5 @@ def _add(counts: dict[str, int], direction: Direction, shaper: Shaper) -> None:
 
 
 def name_in(identity: str) -> str:
-    """Return the name in an identity: ``n1`` for ``n1.3f9a2c1b``."""
+    """Return the node name that is part of a node identity: ``n1`` for ``n1.3f9a2c1b``."""
     return identity.rpartition(".")[0] or identity

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OVERTAKEN_S = 0.1
-"""The largest extra delay of a reordered message. It equals Raft's heartbeat interval, so that even on an idle link a
-message can overtake it.
+"""The maximum extra delay of a message that is chosen for reordering.
+
+It equals Raft's heartbeat interval, so that even on an idle link a later message can overtake the delayed one.
 """
 
 Seconds = Annotated[float, msgspec.Meta(ge=0.0, le=60.0)]
@@ -44,7 +45,7 @@ class Shape(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
 
 STRAIGHT = Shape()
-"""The shape of a link without faults."""
+"""The fault settings (``Shape``) of a link that has no faults."""
 
 
 class Kind(Enum):
@@ -53,7 +54,7 @@ class Kind(Enum):
     MESSAGE = "message"
     """A message, which may be lost, duplicated or reordered."""
     SIGN = "sign"
-    """A keep-alive. It is repeated, so it may be lost, but it is never duplicated or reordered."""
+    """A keep-alive. It may be lost, because keep-alives are sent repeatedly. It is never duplicated or reordered."""
     STREAM = "stream"
     """A part of a TCP stream, which arrives exactly once and in order."""
 
@@ -62,13 +63,17 @@ class Pipe(Generic[T]):
     """The items in transit on one direction of a link."""
 
     def __init__(self, rng: random.Random, shape: Shape = STRAIGHT, base_delay_s: float = 0.0) -> None:
-        """``base_delay_s`` is the delay of the sound link. Faults add to it, and it counts as no effect."""
+        """Create an empty pipe with the faults in ``shape``.
+
+        ``base_delay_s`` is the latency of the link without faults. Injected delays are added to it. The base delay is
+        not counted in ``effects``.
+        """
         self.shape = shape
         self._base_delay_s = base_delay_s
         self._has_faults = shape != STRAIGHT
         self.waiting_bytes = 0
         self.effects: dict[str, int] = {}
-        """The number of items that each effect was applied to."""
+        """For each fault effect, such as ``lost`` or ``delayed``, the number of items that it affected."""
         self._rng = rng
         self._under_way: list[tuple[float, int, int, T]] = []
         self._sequence = 0
@@ -108,7 +113,7 @@ class Pipe(Generic[T]):
         return self._under_way[0][0] if self._under_way and not self.shape.cut else float("inf")
 
     def reshape(self, shape: Shape, now: float) -> None:
-        """Change the faults, also for items in transit. Their loss and duplication are not drawn again."""
+        """Change the faults, also for items in transit. Those items get no second chance of loss or duplication."""
         if shape == self.shape:
             return
         under_way = sorted(self._under_way, key=lambda item: item[:2])

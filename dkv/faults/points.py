@@ -34,9 +34,10 @@ POINTS = {
     "apply.before": "An entry is committed; this node is about to apply it.",
     "apply.after": "An entry is applied in memory; nobody was told.",
 }
-"""For each crash point, a description of the node's state there.
+"""Maps the name of each crash point to a description of the node's state when it reaches that point.
 
-A *turn* is one round of the Raft host: it persists, sends, and then answers.
+In the descriptions, a *turn* is one iteration of the loop that drives Raft: it writes to disk, sends messages to peers,
+and then answers clients.
 """
 
 
@@ -46,14 +47,14 @@ def kill_self() -> None:
 
 
 def pass_by(name: str) -> None:
-    """Do nothing. This is the ``Hit`` of a node without faults."""
+    """Do nothing. This is the crash point callback (``Hit``) of a node that has no fault injection."""
 
 
 class Points:
-    """Counts the hits of each crash point, and kills the process at armed ones.
+    """Counts how often each crash point is reached, and kills the process at a point that a test has armed.
 
-    A turn passes a dozen points, so a hit takes no lock. Threads need none under the interpreter's own lock, which is
-    not given up within the count.
+    One iteration of the Raft loop passes a dozen points, so ``hit`` takes no lock. It is still thread-safe, because the
+    interpreter does not release the GIL while the counter is incremented.
     """
 
     def __init__(self, kill: Callable[[], None] = kill_self) -> None:
@@ -79,11 +80,11 @@ class Points:
             self._kill()
 
     def status(self) -> dict[str, dict[str, int]]:
-        """Return the armed points, as they were given."""
+        """Return the armed crash points, in the form in which they were passed to ``arm``."""
         return {name: {"kill_at": k} for name, (k, _) in self._armed.items()}
 
     def hits(self) -> dict[str, int]:
-        """Return how often each point was hit since the start, including those with none."""
+        """Return how often each crash point was reached since the start, including points with a count of 0."""
         return dict(self._hits)
 
 

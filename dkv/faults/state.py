@@ -1,6 +1,7 @@
 """The faults that tests inject into a node through its fault port.
 
-There are four parts: links, clock, disk and crash points. Each is replaced as a whole, and all are healed together.
+There are four groups (*parts*) of faults: links, clock, disk and crash points. Setting a part replaces all of its
+earlier faults. ``heal`` removes the faults of all four parts together.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from dkv.runtime.files import OS_FILES, Files
 
 
 class Faults:
-    """A node's injected link, clock and disk faults, and its crash points. It is created before the components."""
+    """A node's injected link, clock and disk faults, and its crash points.
+
+    This object is created before the node's other components.
+    """
 
     def __init__(self, rng: random.Random, links: LinkFaults | None = None, flush_delay_s: float = 0.0) -> None:
         """Pass ``links`` to allow faults for single message types; the default ``LinkFaults`` knows no types."""
@@ -35,11 +39,11 @@ class Faults:
 
     @property
     def parts(self) -> list[str]:
-        """The names of the parts that ``set`` accepts."""
+        """The names of the fault groups that ``set`` accepts: links, clock, disk and points."""
         return list(self._parts)
 
     def set(self, part: str, document: Any) -> None:
-        """Replace one part's faults. An invalid document raises ``BadRequest`` and changes nothing."""
+        """Replace the faults of the group ``part``. An invalid document raises ``BadRequest`` and changes nothing."""
         if not isinstance(document, dict):
             raise BadRequest(f"/faults/{part} takes a JSON object. No fault was changed.")
         try:
@@ -68,5 +72,5 @@ class Faults:
 
 
 def files_of(faults: Faults | None) -> Files:
-    """Return the ``Files`` to write through: the faulty disk's if there are faults, else the operating system's."""
+    """Return the file operations to use: those that inject disk faults, or the real ones if ``faults`` is None."""
     return OS_FILES if faults is None else faults.disk.files

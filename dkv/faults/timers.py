@@ -1,7 +1,7 @@
-"""The timers of injected link delays, which must be finer than the event loop's.
+"""Timers for injected link delays, which need a finer resolution than the event loop's timers have.
 
-uvloop counts in whole milliseconds, so it cannot wait for the half of one that lies between two zones. A timerfd can,
-and wakes the loop as a socket does. Times are those of ``time.monotonic``.
+uvloop counts in whole milliseconds, so it cannot simulate the 0.5 ms of latency between two availability zones. A Linux
+timerfd can, and it wakes the event loop as a socket does. All times are ``time.monotonic`` values.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from dkv.runtime import linux
 from dkv.runtime.clock import NEVER
 
 WAKE_S: Final = 0.0001
-"""A timerfd is set this much early. It is about what an idle node needs to wake up and pass a delayed message on."""
+"""How much earlier than its due time a timerfd is set to fire.
+
+This is about the time that an idle node needs to wake up and deliver a delayed message.
+"""
 
 
 class Handle(Protocol):
@@ -40,7 +43,7 @@ class Timers:
         await over.wait()
 
     def close(self) -> None:
-        """Release what the timers hold of the system."""
+        """Release the operating system resources that the timers use."""
 
 
 class _Timer:
@@ -52,7 +55,10 @@ class _Timer:
 
 
 class FineTimers(Timers):
-    """Timers that share one timerfd, which is opened on first use. Equal delays end in the order of their start."""
+    """High-resolution timers that share one timerfd, which is opened on first use.
+
+    Timers with equal delays fire in the order in which they were started.
+    """
 
     slack_s = WAKE_S
 
@@ -96,5 +102,5 @@ class FineTimers(Timers):
 
 
 def finest_timers() -> Timers:
-    """Return the finest timers that this system has. The owner must call ``close``."""
+    """Return the timers with the highest resolution that this system supports. The caller must ``close`` them."""
     return FineTimers() if linux.has_timers() else Timers()

@@ -1,11 +1,11 @@
-"""A complete member of a Serf cluster without I/O: the SWIM layer, the Serf layer above it, and the glue between them.
+"""A complete member of a Serf cluster, without I/O: the SWIM layer, and the Serf layer on top of it.
 
 SWIM tracks the members and detects failures. Serf adds graceful leaves, user events and queries. A *push/pull* is an
 exchange of two members' whole states over TCP.
 
-The I/O layer (``dkv.gossip.agent``, the *shell*) supplies bytes and time, and collects events with ``next_event``.
-Requests from one layer to the other are handled here and not passed out, except for ``Rekey``: the new keyring is
-already in use, but the shell must save it.
+The I/O layer (``dkv.gossip.agent``, also called the *shell*) supplies bytes and time, and collects events with
+``next_event``. Requests between the SWIM and Serf layers are handled here, and the I/O layer does not see them. The one
+exception is ``Rekey``: its new keyring is already in use, but the I/O layer must save it to disk.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class Kernel:
         self._settle(now)
 
     def packets_to_send(self, now: float) -> list[tuple[bytes, Address]]:
-        """Take the datagrams to send, in order, each with its destination."""
+        """Remove and return the queued outgoing datagrams, in order, each with its destination."""
         return self.swim.packets_to_send(now)
 
     def receive_stream(self, request: StreamMessage, source: Address, now: float) -> StreamMessage | None:
@@ -124,9 +124,9 @@ class Kernel:
         return answer
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Take the TCP requests that the shell must make, which may run concurrently.
+        """Remove and return the queued TCP requests, which the I/O layer must make and may run concurrently.
 
-        The shell reports each result once, to ``stream_done`` or ``stream_failed``.
+        The I/O layer must report each result once, by calling ``stream_done`` or ``stream_failed``.
         """
         return self.swim.streams_to_open(now)
 
@@ -152,16 +152,17 @@ class Kernel:
         self._settle(now)
 
     def next_event(self, now: float) -> KernelEvent | None:
-        """Carry out pending commands to ``serf``, then take the oldest event, if there is one."""
+        """Process pending commands to the Serf layer, then remove and return the oldest event, or None."""
         self._settle(now)
         return self._events.popleft() if self._events else None
 
     # --- commands -----------------------------------------------------------------------------------------------------
 
     def join(self, addresses: Iterable[Address], now: float, *, replay: bool = False) -> int:
-        """Start a push/pull with each address, and return the number under which ``JoinSettled`` reports the result.
+        """Start joining the cluster by exchanging states with each address, and return an id for this join.
 
-        With ``replay``, user events from before the join are delivered too. Raises ``serf.Leaving``.
+        A ``JoinSettled`` event with that id reports the result. With ``replay``, user events from before the join are
+        delivered too. Raises ``serf.Leaving``.
         """
         self.serf.begin_join(replay=replay)
         self._joins_begun += 1
@@ -173,13 +174,13 @@ class Kernel:
         return join.number
 
     def exchange(self, now: float) -> None:
-        """Start an extra push/pull with a random alive member."""
+        """Start an extra exchange of whole states over TCP (a push/pull) with a random alive member."""
         self.swim.exchange(now)
 
     # --- passing events between the layers ----------------------------------------------------------------------------
 
     def _settle(self, now: float) -> None:
-        """Pass events between the two layers until neither has any left."""
+        """Pass events between the SWIM layer and the Serf layer until neither has any left."""
         while self._from_swim(now) or self._from_serf(now):
             pass
 

@@ -1,10 +1,11 @@
-"""Barriers: the points at which the histories (recent changes, see ``history``) of several groups meet.
+"""Barriers: markers in the change histories of Raft groups, which let a watch merge those histories in order.
 
-A barrier is recorded when slots (hash classes of keys) move from one group to another, and when a prefix is deleted.
-``dkv.watch.merge`` uses barriers to put the changes of different groups in order.
+Each group keeps a history of its recent changes (see ``history``). A barrier is recorded when slots (hash classes of
+keys) move from one group to another, and when a prefix is deleted. ``dkv.watch.merge`` uses barriers to put the changes
+of different groups in order.
 
-A barrier is the last thing that its log entry adds to a history. An entry has at most one, since moves and deletions
-exclude each other.
+A barrier is the last item that its log entry adds to a history. An entry has at most one barrier, because a slot move
+and a prefix deletion never run at the same time.
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Left(_Stored, frozen=True, tag=1):
-    """Slots have left this group in the move numbered ``epoch``. Their later changes are in the history of group
-    ``target``.
+    """A marker in a Raft group's change history: slots (hash classes of keys) have moved to the group ``target``.
+
+    ``epoch`` is the number of the move. Later changes of those keys are in the history of ``target``.
     """
 
     epoch: int
@@ -28,8 +30,10 @@ class Left(_Stored, frozen=True, tag=1):
 
 
 class Arrived(_Stored, frozen=True, tag=2):
-    """Slots have arrived in the move numbered ``epoch``. Their earlier changes are in the history of group ``source``,
-    up to that group's ``revision``.
+    """A marker in a Raft group's change history: slots (hash classes of keys) have arrived from the group ``source``.
+
+    ``epoch`` is the number of the move. Earlier changes of those keys are in the history of ``source``, up to that
+    group's ``revision``.
     """
 
     epoch: int
@@ -38,9 +42,10 @@ class Arrived(_Stored, frozen=True, tag=2):
 
 
 class Cleared(_Stored, frozen=True, tag=3):
-    """This group's part of the deletion of a prefix.
+    """A marker in a Raft group's change history: this group has applied its share of a prefix deletion.
 
-    The deletion has the same ``number`` in all of its ``groups``, and later deletions have greater numbers.
+    ``groups`` lists all groups that take part. The deletion has the same ``number`` in each of them, and later
+    deletions have greater numbers.
     """
 
     number: int

@@ -1,8 +1,8 @@
-"""Gives the gets of a batch that also writes their first answers when the batch is repeated.
+"""When a batch with both reads and writes is retried, makes its gets return the results of the first attempt.
 
-A repeated batch does not write again, so a get that ran again would read the batch's own writes, or later ones. Each
-get therefore has an idempotency id too. The table of ids keeps the revision that the get read, but not the value, which
-may be large. ``transactions.repeated`` finds the value again as long as the key is unchanged.
+A retried batch does not write again. If its gets ran again, they would see the batch's own writes, or later ones. So
+each get has an idempotency id too. The idempotency table stores the revision that the get read, but not the value,
+which may be large. ``transactions.repeated`` looks the value up again, which works as long as the key has not changed.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from dkv.kv.properties import REVISING, SETS
 
 
 def identified(commands: Sequence[Command]) -> Sequence[Command]:
-    """Give each get an idempotency id, if any write of the batch has one.
+    """Give each get of a batch an idempotency id, if any write of the batch has one.
 
-    The id is made of a hash of the whole batch. So every node makes the same id for a repetition, and a batch that
-    merely shares a write with an earlier one reads afresh.
+    The id is derived from a hash of the whole batch. So every node computes the same ids for a retry of the batch. A
+    different batch that only shares a write with an earlier one gets other ids, and its gets read the current values.
     """
     if not any(command.id for command in commands):
         return commands
@@ -31,9 +31,10 @@ def identified(commands: Sequence[Command]) -> Sequence[Command]:
 
 
 def with_own_writes(commands: Sequence[Command], results: Sequence[Result | DkvError]) -> list[Result | DkvError]:
-    """Return the results, with the value of each get that read a write of its own batch taken from that write.
+    """Return the batch's results, with the value filled in for each get that read a write of the same batch.
 
-    A batch may set a key several times under one revision, so the revision alone does not tell which value a get read.
+    The value is copied from the write command. A batch may set a key several times under one revision, so the revision
+    alone does not identify the value that a get read.
     """
     written: dict[tuple[str, int], Value] = {}
     completed = list(results)

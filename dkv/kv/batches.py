@@ -1,11 +1,12 @@
 """Packs pending write requests, in order, into the payloads of Raft entries.
 
 A request (a list of commands) is atomic, so it is never split. A new payload begins at a size limit, or when a request
-would write a key that an earlier request of the payload writes too. The reason: a revision is the index of an entry and
-serves as the CAS token, so two requests' writes of one key need different revisions. Within one request a key may
-repeat.
+writes a key that an earlier request in the same payload also writes. The reason is that a key's revision is the index
+of the entry that wrote it, and serves as the compare-and-swap token. So two requests that write the same key need
+different entries. A single request may write a key several times.
 
-The deletion of a prefix has a payload of its own, so that the index alone tells which rows were written before it.
+A prefix deletion gets a payload of its own, so that the entry's index alone shows which rows were written before the
+deletion.
 """
 
 from __future__ import annotations
@@ -21,31 +22,35 @@ from dkv.kv.properties import REVISING
 from dkv.kv.transactions import commands_in, keys_written
 
 BATCH_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The size limit of a payload: twice the default limit of a value. It must stay below 4 MiB, because pysyncobj
-fragments entries of that size and more, which must never happen.
+"""The maximum size of a Raft entry's payload, which is twice the default size limit of a value.
+
+It must stay below 4 MiB. pysyncobj splits entries of 4 MiB or more into fragments, and that must never happen.
 """
 
 BATCH_COMMANDS_MAX: Final = 2048
-"""The most commands in one payload, which limits one ``apply`` to about 12 ms with a million keys. It is twice what a
-client's request may hold.
+"""The maximum number of commands in one Raft entry, which is twice the limit for one client request.
+
+It keeps one ``apply`` call to about 12 ms in a store with a million keys.
 """
 
 BATCH_OVERHEAD_BYTES: Final = 16
 """The bytes that a payload needs besides its commands: array headers and the time."""
 
 _SCOPE_PADDING: Final = "..."
-"""Padding, of which only the length matters. An idempotency id that is paired with an access token's name needs that
-many more bytes for MessagePack headers.
+"""A dummy string whose length is added to the estimated size of an idempotency id.
+
+The length is the number of extra MessagePack header bytes that an id needs when it is paired with an access token's
+name.
 """
 
 _MARK_BYTES: Final = 14
-"""The bytes that a ``MarkedId`` adds to an id: a map with two names, and an integer of nine bytes."""
+"""The extra encoded bytes of a ``MarkedId`` (an id with a timestamp): a map with two keys, and a 9-byte integer."""
 
 _OWN_PAYLOAD: Final = ("",)
-"""The dummy list of written keys that gives the deletion of a prefix a payload of its own.
+"""A dummy list of written keys that forces a prefix deletion into a Raft entry of its own.
 
-Every payload starts out as if it had written the key "", which is not a valid key. The deletion conflicts with that,
-and so always begins a new payload.
+Every payload is treated as if it had already written the key "", which is not a valid key. A prefix deletion is treated
+as a write of that key. So it always conflicts with the current payload, and starts a new one.
 """
 
 
@@ -76,8 +81,8 @@ def size_bytes(command: Command) -> int:
 def validate_request(request: Sequence[Command]) -> int:
     """Return an upper bound of the request's size in bytes, or raise ``TooLarge`` if one entry cannot hold it.
 
-    A step of sharding may be up to 1 MiB larger than that, and then counts as exactly filling an entry. The individual
-    commands are not validated here.
+    An internal sharding command (``Op.SHARD``) may exceed the entry size limit by up to 1 MiB. Its size is then
+    reported as exactly one full entry. The individual commands are not validated here.
     """
     if len(request) > BATCH_COMMANDS_MAX:
         raise TooLarge(f"The batch has {len(request)} commands; the limit is {BATCH_COMMANDS_MAX}.")
@@ -134,7 +139,10 @@ def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Pay
 
 
 def _keys_written(command: Command) -> Sequence[str]:
-    """The keys written by a command other than a set or a delete. A transaction is always a request of its own."""
+    """Return the keys that a command writes, for commands other than a plain set or delete.
+
+    A transaction is always the only command of its request.
+    """
     if command.op is Op.TXN:
         return keys_written(command)
     if command.op is Op.DELETE_PREFIX:

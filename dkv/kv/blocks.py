@@ -1,8 +1,9 @@
-"""The format of a checkpoint's state: a sequence of blocks from ``Meta`` to ``End``.
+"""The format in which a checkpoint stores the state: a sequence of blocks from ``Meta`` to ``End``.
 
-The blocks between them hold the rows, the answered idempotency ids, the locks and the newest changes. A block is small
-enough to be made, written or read without stalling the event loop: about 128 KiB and 500 items, but at least one item
-(a value may have 1 MiB). ``End`` has the counts and the digest, so an incomplete state does not load.
+The blocks in between hold the rows, the idempotency ids with their results, the locks, and the most recent changes. A
+block is small enough to be encoded, written or read without stalling the event loop. It holds up to about 128 KiB and
+500 items, but always at least one item, even if that is a value of 1 MiB. ``End`` holds the item counts and the state's
+hash, so an incomplete state fails to load.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from dkv.kv.structs import HorizonBlock as HorizonBlock
 from dkv.kv.structs import TransientHorizonBlock
 
 FORMAT = 4
-"""The format from feature level 2 on (``features``). Rows may hold bytes and the revision at which their key was
-created, and the history follows the rows.
+"""The checkpoint format that is used from feature level 2 on (see ``features``).
+
+In this format a row may hold a binary value and the revision at which its key was created. The history of recent
+changes is stored after the rows.
 """
 FORMAT_OF_LEVEL_1 = 3
 FORMAT_OF_BLAKE2 = 2
@@ -45,13 +48,13 @@ class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid
 
 
 class RowsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2, forbid_unknown_fields=True):
-    """Keys and their records (see ``rows``), unordered. System keys are among them."""
+    """A checkpoint block with keys and their encoded rows (see ``rows``), unordered. It may include dkv's own keys."""
 
     records: dict[str, bytes]
 
 
 class IdsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3, forbid_unknown_fields=True):
-    """Batches of answered idempotency ids, oldest first."""
+    """A checkpoint block with encoded groups of idempotency ids and their stored results, oldest first."""
 
     groups: list[bytes]
 
@@ -66,16 +69,17 @@ class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_
 
 
 class DeletionsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6, forbid_unknown_fields=True):
-    """The deleted prefixes whose rows are not all removed yet (``deletions``), each with the index of its entry.
+    """A checkpoint block with the deleted prefixes whose rows have not all been removed yet (see ``deletions``).
 
-    The block is written only if there are any, and comes before all rows.
+    Each prefix comes with the index of the log entry that deleted it. The block is written only if there are such
+    prefixes, and it comes before all rows.
     """
 
     deletions: list[tuple[str, int]]
 
 
 class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unknown_fields=True):
-    """Locks with their names, unordered. ``token`` is the fencing token of the newest grant.
+    """A checkpoint block with locks and their names, unordered. ``token`` is the newest grant's fencing token.
 
     The block is written only if a lock has ever been granted.
     """
@@ -116,8 +120,10 @@ def decode(data: bytes) -> Block:
 
 
 def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
-    """Encode records as blocks. Each of ``parts`` has up to ``BLOCK_ITEMS`` records. A part is fetched only when
-    needed, and is split if it exceeds ``BLOCK_BYTES``.
+    """Encode rows as checkpoint blocks.
+
+    Each dict in ``parts`` holds up to ``BLOCK_ITEMS`` encoded rows. A dict is fetched only when it is needed, and is
+    split into several blocks if it exceeds ``BLOCK_BYTES``.
     """
     for part in parts:
         ends = list(accumulate(map(add, map(len, part), map(len, part.values()))))
@@ -161,8 +167,10 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
 
 
 def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, int]) -> Iterator[bytes]:
-    """Encode a group's sharding state as blocks. They are made lazily, since ``journal`` (the keys changed during a
-    move of slots) may name every key of the moving slots.
+    """Encode a Raft group's sharding state as checkpoint blocks.
+
+    The blocks are produced lazily, because ``journal`` can be large. It lists the keys that changed while slots (hash
+    classes of keys) move to another group, which may be every key of those slots.
     """
     yield encode(first)
     for record in records:

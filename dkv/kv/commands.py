@@ -15,16 +15,21 @@ from dkv.errors import BadRequest, TooLarge
 
 KEY_BYTES_MAX: Final = 4 * 1024
 VALUE_BYTES_MAX: Final = 1024 * 1024
-"""The size limits of a key and of a value, in bytes of UTF-8. The limit of a value is only the default of a cluster
-setting (``settings``).
+"""The default size limit of a value, in bytes of UTF-8. A cluster setting can change it (see ``settings``).
+
+``KEY_BYTES_MAX`` above is the size limit of a key, also in bytes of UTF-8.
 """
 VALUE_BYTES_MOST = 2 * 1024 * 1024 - 8 * 1024
-"""The highest allowed setting for the limit of a value: one entry (``batches.BATCH_BYTES_MAX``), less room for a key
-and an id.
+"""The highest value to which a cluster may set its size limit for values.
+
+It is the capacity of one Raft entry (``batches.BATCH_BYTES_MAX``), minus space for a key and an idempotency id.
 """
 
 ID_LENGTH_MAX: Final = 128
-"""The longest idempotency id, in characters. A UUID has 36. Every node keeps the last minutes' ids in memory."""
+"""The maximum length of an idempotency id, in characters. A UUID has 36.
+
+The length is limited because every node keeps the ids of the last few minutes in memory.
+"""
 
 TTL_MS_MAX = 100 * 365 * 86_400_000
 """The longest time to live, a century: more than any use needs, and small enough that clock + ttl stays far within
@@ -32,7 +37,7 @@ MessagePack's 64 bits.
 """
 
 TIME_MS_MAX = REVISION_MAX = 2**53
-"""The limits of a batch's time and of a log index, also far within 64 bits."""
+"""The maximum timestamp of a log entry, and the maximum log index. Both are well within 64 bits."""
 
 FINGERPRINT_BYTES = 8
 ANY_REVISION: Final = -1
@@ -59,10 +64,11 @@ NO_MARK: Final = -1
 
 
 class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
-    """An idempotency id with a *mark*, the time at which the client's call began (see ``idempotency``).
+    """An idempotency id with a *mark*, which is the time at which the client's call began (see ``idempotency``).
 
-    It is used from feature level 6 on. The ids of a client's batch have this form even with ``NO_MARK``, because the
-    form itself tells a Raft group, which may not know the feature level, that it may pack the ids (``id_runs``).
+    It is used from feature level 6 on. The ids of a client's batch have this type even if they have no mark
+    (``NO_MARK``). A Raft group may not know the cluster's feature level, and this type shows the group that it may
+    store the ids in packed form (``id_runs``).
     """
 
     id: Id
@@ -70,12 +76,12 @@ class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True
 
 
 def unmarked(id: Id | MarkedId) -> Id:
-    """Return the id without its mark. That is the key under which the command's answer is remembered."""
+    """Return an idempotency id without its timestamp (*mark*). The command's result is stored under this plain id."""
     return id.id if isinstance(id, MarkedId) else id
 
 
 def text_of(id: Id | MarkedId) -> str:
-    """Return the id's text as the client sent it, without mark or token name."""
+    """Return the text of an idempotency id as the client sent it, without timestamp or access token name."""
     id = unmarked(id)
     return id if isinstance(id, str) else id[1]
 
@@ -118,7 +124,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     """One operation on the state, as it is written into the log.
 
     ``id`` is the idempotency id, or "" for none. A ``ttl_ms`` of 0 means that the key never expires. An unknown field
-    is an error, because a node that skipped it would apply something else than the other nodes do.
+    is a decoding error, because a node that ignored the field would end up in a different state than the other nodes.
     """
 
     op: Op
@@ -130,11 +136,11 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The payload of one Raft entry.
+    """The payload of one Raft entry: a timestamp and a list of commands.
 
-    ``time_ms`` comes from the proposer's ``LogClock``; versions up to 0.1 wrote their wall clock. ``lengths`` has the
-    number of commands of each request. It is set in a sharded cluster, where a group may have to refuse a request as a
-    whole.
+    ``time_ms`` comes from the proposing node's ``LogClock``. dkv versions up to 0.1 wrote their wall clock time
+    instead. ``lengths`` holds the number of commands of each request in the entry. It is set in a sharded cluster,
+    where a Raft group may have to refuse all commands of a request together.
     """
 
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)]
@@ -157,10 +163,12 @@ class Code(IntEnum):
     LOCKED = 6
     LOCK_LOST = 7
     ELSEWHERE = 8
-    """A key of the request is in another group, or a transaction over several groups holds it."""
+    """A key of the request belongs to another Raft group, or is locked by a transaction that spans several groups."""
     MARK_EXPIRED = 9
-    """The command's mark is so old that the idempotency table may have forgotten its id. The command was not executed,
-    but an earlier attempt may have been. This result is not stored in the table.
+    """The call began so long ago that the idempotency table may have forgotten the command's id.
+
+    This is judged by the call's timestamp (its *mark*). The command was not executed now, but an earlier attempt may
+    have been. This result is not stored in the idempotency table.
     """
     NOT_AN_INTEGER = 10
     OUT_OF_RANGE = 11
@@ -236,7 +244,10 @@ class BadBatch(Exception):
 
 
 def encode_batch(batch: Batch) -> bytes:
-    """Encode a batch as MessagePack. Unset ``lengths`` are left out, since versions without sharding refuse them."""
+    """Encode a batch as MessagePack.
+
+    If ``lengths`` is None the field is omitted, because dkv versions without sharding reject batches that have it.
+    """
     return _encoder.encode((batch.time_ms, batch.commands) if batch.lengths is None else batch)
 
 
@@ -284,11 +295,11 @@ def value_too_large(value_bytes: int, limit: int) -> TooLarge:
 
 
 class BeyondCeiling(TooLarge):
-    """A value, batch or body is larger than any cluster accepts, whatever its settings.
+    """A value, batch or request body is larger than any cluster accepts, whatever its settings.
 
-    This is raised before the cluster's own limit for a value, which may be lower, is checked. The HTTP layer adds that
-    limit to the message, so that a user who shortens the value is not refused again. ``value_bytes`` is 0 unless a
-    single value is too large.
+    This check runs before the check against the cluster's configured value size limit, which may be lower. The HTTP
+    layer therefore adds the configured limit to the error message, so that a user who shortens the value is not refused
+    a second time. ``value_bytes`` is the size of the oversized value, or 0 if the error is not about a single value.
     """
 
     def __init__(self, message: str, value_bytes: int = 0) -> None:

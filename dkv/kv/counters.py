@@ -13,11 +13,14 @@ LEAST: Final = -(2**63)
 MOST: Final = 2**63 - 1
 
 _DECIMAL: Final = re.compile(r"0|-?[1-9][0-9]{0,18}")
-"""Only the form that ``INCR`` itself writes. "007" or " 7" is more likely a code or a text than a counter."""
+"""Matches a decimal integer only in the canonical form that ``INCR`` writes.
+
+A value such as "007" or " 7" does not match, because it is more likely an identifier or text than a counter.
+"""
 
 
 class Increment(NamedTuple):
-    """Add ``by``, unless the sum would be outside ``least`` to ``most``."""
+    """The arguments of an increment: add ``by``, unless the sum would be below ``least`` or above ``most``."""
 
     by: int
     least: int
@@ -25,7 +28,7 @@ class Increment(NamedTuple):
 
 
 def number_in(value: Value) -> int | None:
-    """Return the counter that the value stands for, or None if it is none."""
+    """Parse a stored value as a counter. Return None if it is not a signed 64-bit integer in decimal text."""
     if not isinstance(value, str) or _DECIMAL.fullmatch(value) is None:
         return None
     number = int(value)
@@ -33,7 +36,10 @@ def number_in(value: Value) -> int | None:
 
 
 def encode(by: int | str | None, least: int | str | None, most: int | str | None) -> str:
-    """Validate a caller's fields, and return them as the value of an ``INCR``. Raises ``BadRequest``."""
+    """Validate an increment's amount, minimum and maximum, and encode them as the value of an ``INCR`` command.
+
+    Raises ``BadRequest`` if they are invalid.
+    """
     increment = Increment(_field("by", by, 1), _field("min", least, LEAST), _field("max", most, MOST))
     if increment.least > increment.most:
         raise BadRequest(f"min is {least} and max is {most}, so no sum could be accepted. Nothing was changed.")
@@ -46,7 +52,7 @@ def increment_of(command: Command) -> Increment:
 
 
 def add(row: Row | None, increment: Increment) -> tuple[Code, int]:
-    """Return how the increment of this row ends, and the counter after it. A missing key counts as 0."""
+    """Compute an increment of ``row``, and return its result code and the resulting counter. No row counts as 0."""
     number = 0 if row is None else number_in(row.value)
     if number is None:
         return Code.NOT_AN_INTEGER, 0

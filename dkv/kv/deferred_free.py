@@ -1,9 +1,9 @@
 """Frees the memory of removed rows a little at a time, so that the event loop does not stall.
 
-Python takes memory from the system in arenas of 1 MiB, and returns an arena when nothing in it is used any more. Rows
-are spread over all arenas. So when many rows are removed, the last few hundred free nearly all of the memory, and
-dropping these together stalls the loop: 130 MB took 22 ms. ``DeferredFree`` therefore holds on to the most recently
-removed rows, and drops a few of them in each turn (a pass of the node's Raft work).
+Python takes memory from the system in arenas of 1 MiB, and returns an arena once it holds no live object. Rows are
+spread over all arenas. So when many rows are removed, it is the last few hundred that release nearly all arenas.
+Dropping those rows together stalls the event loop: releasing 130 MB took 22 ms. ``DeferredFree`` therefore keeps
+references to the most recently removed rows, and drops a few of them in each iteration of the node's Raft loop.
 """
 
 from __future__ import annotations
@@ -13,21 +13,30 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 HELD_MAX: Final = 8192
-"""The most objects that are held; a row is two, its key and its record. With a gigabyte of rows that is eight per
-arena, so nearly every arena is kept alive by one.
+"""The maximum number of removed objects whose freeing is deferred. Each row is two objects: its key and its data.
+
+With a gigabyte of rows this is eight objects for each of Python's 1 MiB memory arenas, so nearly every arena stays
+allocated until they are dropped.
 """
 
 DROPPED_MAX: Final = 64
-"""The most objects dropped in one step. If each is the last one in its arena, that takes some 10 ms."""
+"""The maximum number of objects freed in one step.
+
+A step takes about 10 ms in the worst case, in which each object is the last one in its Python memory arena.
+"""
 
 SLOW_LISTS: Final = 4
-"""``emptied()`` frees a whole list in each step, except for the last SLOW_LISTS lists, which it frees a few items at a
-time. A list has a few thousand keys or records, so together these have about ``HELD_MAX`` objects.
+"""How many of the last lists ``emptied()`` frees a few items at a time, instead of a whole list per step.
+
+Each list has a few thousand keys or encoded rows, so together these lists have about ``HELD_MAX`` objects.
 """
 
 
 class DeferredFree:
-    """Holds the last rows of a mass removal until they are dropped. They are not part of the replicated state."""
+    """Keeps references to the last rows of a bulk removal, so that their memory can be freed gradually.
+
+    These rows are no longer part of the replicated state.
+    """
 
     __slots__ = ("_held",)
 
@@ -42,7 +51,7 @@ class DeferredFree:
         self._held.append(record)
 
     def drop(self) -> bool:
-        """Drop a few objects, and return whether none is left."""
+        """Free a few of the held objects, and return True if no objects are held any more."""
         held = self._held
         if held:
             for _ in range(min(DROPPED_MAX, len(held))):

@@ -1,12 +1,12 @@
 """Lazy deletion of large prefixes: the keys become invisible at once, and their rows are removed later.
 
-Removing a million rows in one entry would stall every node for seconds. So the entry that deletes a prefix only cuts
-its keys out of the sorted index of keys (``key_order``), and records the prefix and its own index. From then on the
-older rows of that prefix are *hidden*: no read, write or comparison sees them. Each later entry removes some of them,
-in key order.
+Removing a million rows in one log entry would stall every node for seconds. So the entry that deletes a prefix only
+removes its keys from the sorted key index (``key_order``), and records the prefix and the entry's log index. From then
+on the older rows with that prefix are *hidden*: no read, write or comparison sees them. Each later entry removes some
+hidden rows, in key order.
 
-Invariant: the rows and the list of deletions alone decide which rows are hidden, and the hidden rows alone decide which
-ones an entry removes. So all nodes have the same state at the same index, even a node that loaded a checkpoint in
+Invariant: which rows are hidden depends only on the rows and the list of deletions. Which rows an entry removes depends
+only on the hidden rows. So all nodes have the same state at the same log index, even if a node loaded a checkpoint in
 between.
 """
 
@@ -21,24 +21,28 @@ from dkv.kv.digest import hash_part
 from dkv.kv.key_order import KeyOrder
 
 DELETIONS_MAX = 16
-"""How many deletions may be pending at once. Each read checks all of them."""
+"""The maximum number of prefix deletions whose rows are still being removed. Each read has to check all of them."""
 
 CLEARED_ROWS_MAX: Final = 500
-"""The most hidden rows that one entry removes, which takes one to two milliseconds. A prefix with at most this many
-keys is removed at once.
+"""The maximum number of rows of deleted prefixes that one log entry removes, which takes 1 to 2 ms.
+
+If a deleted prefix has at most this many keys, all its rows are removed at once.
 """
 
 EXPIRED_KEYS_MAX: Final = 10_000
-"""The most expired keys that a deletion checks, at a microsecond each, in order to leave them out of the count that it
-reports. If more expired keys still have rows, the count includes them.
+"""The maximum number of expired keys that a prefix deletion checks when it counts the keys that it deleted.
+
+Keys that have expired but are still stored should not be counted, and checking one takes a microsecond. If there are
+more such keys than this, the reported count includes them.
 """
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Deletion:
-    """A deleted prefix whose rows are not all removed yet. ``index`` is its entry, and ``order`` has the hidden
-    keys.
+    """A deleted prefix whose rows have not all been removed yet.
+
+    ``index`` is the log index of the deletion. ``order`` holds the keys that are already invisible but still stored.
     """
 
     __slots__ = ("index", "order", "prefix")
@@ -49,14 +53,16 @@ class Deletion:
         self.order = order
 
     def hides(self, key: str, revision: int) -> bool:
-        """Whether the row was written before this deletion. The deletion is alone in its entry, so no earlier write has
-        the same index.
+        """Return whether this deletion covers a row: the key has the prefix, and the row was written before the
+        deletion.
+
+        A prefix deletion is the only command of its log entry, so no earlier write has the same index.
         """
         return revision < self.index and key.startswith(self.prefix)
 
 
 def find(deletions: Iterable[Deletion], key: str, revision: int) -> Deletion | None:
-    """Return the oldest deletion that hides the row, or None."""
+    """Return the oldest pending prefix deletion that covers the row with this key and revision, or None."""
     for deletion in deletions:
         if deletion.hides(key, revision):
             return deletion
@@ -69,8 +75,9 @@ def described(deletions: Iterable[Deletion]) -> list[tuple[str, int]]:
 
 
 def digest(deletions: Iterable[Deletion]) -> int:
-    """Return what the pending deletions add to the state's digest (hash). That is 0 if there are none, as in versions
-    without lazy deletion.
+    """Return the contribution of the pending prefix deletions to the state's hash.
+
+    It is 0 if there are none, so that the hash matches that of dkv versions without lazy deletion.
     """
     pairs = described(deletions)
     return hash_part(_encode(pairs)) if pairs else 0

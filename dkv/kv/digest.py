@@ -1,10 +1,10 @@
-"""The digest of a replica's state: the sum of the hashes of its parts.
+"""The digest of a replica's state, which is the sum of the hashes of its parts.
 
-A sum does not depend on the order of the changes, and can be updated by adding and subtracting. Every part (a row
-followed by its key, a group of answered ids, the clock) is hashed over its MessagePack bytes. Their shapes differ, so
-no part can be mistaken for another kind.
+A sum does not depend on the order of the changes, and can be updated by adding and subtracting. The parts are each row
+followed by its key, each group of idempotency ids, and the clock. Each part is hashed over its MessagePack bytes. The
+three kinds have different MessagePack structures, so parts of different kinds never have the same bytes.
 
-Rows are hashed on every set, so they use XXH3, which takes a fifth of BLAKE2b's time. The digest is meant to find
+Rows are hashed on every write, so they use XXH3, which takes a fifth of BLAKE2b's time. The digest is meant to find
 flipped bits and diverged nodes, not to withstand an attacker.
 """
 
@@ -29,16 +29,16 @@ hash_row_bytes: Final = xxh3_128_digest
 """128 bits of XXH3."""
 
 number: Final = int.from_bytes
-"""Converts a hash to the integer that it adds to the sum."""
+"""Converts a hash from bytes to an integer, so that it can be added to the state's digest (a sum of hashes)."""
 
 
 def hash_part(data: bytes) -> int:
-    """The integer that a part with these bytes adds to the sum."""
+    """Hash one encoded part of the state, and return the integer that it contributes to the state's digest."""
     return number(hash_bytes(data))
 
 
 def digest_hex(total: int) -> str:
-    """Format the sum of all parts as 32 hexadecimal digits."""
+    """Format the state's digest, which is the sum of the hashes of its parts, as 32 hexadecimal digits."""
     return f"{total % MODULUS:032x}"
 
 

@@ -1,15 +1,16 @@
-"""The calendar of expiries, which says which keys are to be removed next.
+"""An index of keys by expiry time, which determines the keys to remove next.
 
-The calendar consists of time slots, each a set of keys that expire within the same 64 ms. (They have nothing to do with
-the slots of sharding.) A key that gets a new time to live leaves its old slot at once, so refreshing a key again and
-again leaves no garbage behind.
+The index consists of time slots. Each slot is a set of keys that expire within the same 64 ms. (These slots are
+unrelated to the slots of sharding.) A key that gets a new time to live is removed from its old slot at once, so
+renewing a key repeatedly leaves no stale items behind.
 
-Invariant: what ``take`` returns depends only on the clock and the set of (key, expires_ms), not on the order in which
-the keys were added. Slots are taken in order of time, and a slot's keys in sorted order.
+Invariant: the result of ``take`` depends only on the clock and the set of (key, expires_ms) pairs, not on the order in
+which the keys were added. Slots are processed in order of time, and a slot's keys in sorted order.
 
-Only slots that are wholly past are taken. A new key always expires after the clock, so a slot that is being taken can
-only shrink, and its keys are sorted once. Each interval of 64 ms is divided into ``DIVISIONS`` slots by a stable hash
-of the key, so that a million keys that all expire at midnight are sorted a few at a time.
+A slot is processed only after its whole interval has passed. A new key always expires in the future, so a slot that is
+being processed can only shrink, and its keys need to be sorted only once. Each interval of 64 ms is divided into
+``DIVISIONS`` slots by a stable hash of the key. So a million keys that all expire at midnight are sorted in small
+portions.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from zlib import crc32
 SLOT_MS: Final = 64
 DIVISIONS: Final = 64
 STALE_SLOTS_MAX: Final = 1024
-"""The heap is rebuilt when its stale (emptied) slots outnumber the live ones by more than this."""
+"""The heap of expiry time slots is rebuilt when it has this many more emptied slots than slots with keys."""
 
 
 class Expiries:
@@ -36,13 +37,16 @@ class Expiries:
     def __init__(self) -> None:
         self._slots: dict[int, dict[str, None]] = {}
         self._heap: list[int] = []
-        """A heap of slot numbers. It has every live slot at least once, and may still have slots that have become
-        empty.
+        """A heap of the numbers of the expiry time slots.
+
+        Every slot that has keys occurs at least once. Slots that have become empty may still occur.
         """
         self._draining: list[str] = []
         self._draining_slot = 0
-        """``_draining_slot`` is the slot that is being taken, and ``_draining`` has its keys in reverse order. Some of
-        these keys may have left the slot since.
+        """The number of the time slot from which ``take`` is currently removing expired keys.
+
+        ``_draining`` holds that slot's keys in reverse order. Some of those keys may have been removed from the slot
+        since the list was made.
         """
 
     def add(self, key: str, expires_ms: int) -> None:
@@ -61,7 +65,10 @@ class Expiries:
         self._remove(key, _slot(key, expires_ms))
 
     def next_ms(self) -> int | None:
-        """The time on the state's clock at which the first slot is wholly past, or None if nothing expires."""
+        """Return when ``take`` next has keys to return, on the state's clock, or None if no key has an expiry time.
+
+        That time is the end of the earliest time slot that has keys.
+        """
         heap = self._heap
         slots = self._slots
         while heap and heap[0] not in slots:
@@ -85,10 +92,10 @@ class Expiries:
         return taken
 
     def due(self, clock_ms: int, count_max: int) -> list[str]:
-        """List the keys that have expired but are not taken yet, and those that expire later in the current slot.
+        """List the expired keys that ``take`` has not returned yet, and the keys that expire in the current time slot.
 
-        Returns an empty list if there are more than ``count_max``, because a partial list would depend on the order in
-        which they were added.
+        Returns an empty list if there are more than ``count_max`` such keys, because a partial list would depend on the
+        order in which the keys were added.
         """
         end_slot = (clock_ms // SLOT_MS + 1) * DIVISIONS
         heap = self._heap

@@ -39,7 +39,7 @@ from dkv.kv.properties import PROPERTIES, Subject
 from dkv.kv.transactions import commands_in
 
 KEY: Final = SYSTEM_PREFIX + "feature-level"
-"""The system row; its value is the level in decimal digits."""
+"""The internal key that stores the cluster's feature level. Its value is the level in decimal digits."""
 
 FIRST: Final = 1
 TRANSACTIONS: Final = 2
@@ -55,7 +55,7 @@ LASTING_GRANTS: Final = 7
 COUNTS_AND_FOLDERS: Final = 7
 TRANSIENT_IDS: Final = 7
 LATEST: Final = FEATURE_LEVEL
-"""This version supports this level and all below it."""
+"""The highest feature level that this version of dkv supports. It also supports all lower levels."""
 
 AUTOMATIC: Final = (LATEST, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
@@ -69,7 +69,10 @@ _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
 
 
 def spoken_by(version: str) -> int:
-    """The highest level that a node of this version supports. An unreadable version counts as the first level."""
+    """Return the highest feature level that a node with this dkv version supports.
+
+    A version that cannot be parsed is assumed to support only the first level.
+    """
     match = _VERSION.match(version)
     if match is not None:
         numbers = int(match[1]), int(match[2])
@@ -86,14 +89,12 @@ def level_in(system: Mapping[str, Row]) -> int:
 
 
 def unsharded(level: int) -> int:
-    """Return the feature level for a cluster with one group that is restored from the data of a cluster at
-    ``level``.
-    """
+    """Return the feature level to use when data of a cluster at ``level`` is restored into an unsharded cluster."""
     return TRANSACTIONS if level == SHARDED else level
 
 
 def needed_by(command: Command) -> int:
-    """The lowest level at which the command may be proposed."""
+    """Return the lowest feature level that a cluster must have before this command may be written to its log."""
     row = PROPERTIES[command.op]
     if row.subject is Subject.TRANSACTION:
         return max([row.level, *map(needed_by, commands_in(command))])

@@ -33,8 +33,9 @@ from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.structs import BLOCK_BYTES, BLOCK_ITEMS, BadBlocks, Excerpt, HistoryBlock
 
 CHANGES_MAX = 100_000
-"""The number of changes that are kept: five seconds at the highest rate of writes, or hours of a quiet store. With
-small values they take some 20 MB.
+"""The maximum number of recent changes that are kept for watches. With small values they take about 20 MB.
+
+They cover five seconds at the maximum write throughput, or hours in a store with few writes.
 """
 
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
@@ -46,53 +47,60 @@ CHANGE_OVERHEAD_BYTES: Final = 100
 """Python's overhead for the two objects of a change."""
 
 BARRIER_BYTES: Final = 500
-"""The memory that a ``Crossing`` takes."""
+"""The estimated memory of one ``Crossing``, the history's marker for a slot move or a prefix deletion."""
 
 SEGMENT_CHANGES = 1000
 SEGMENT_BYTES: Final = 1024 * 1024
-"""A segment is closed after the entry with which it reaches ``SEGMENT_CHANGES`` or ``SEGMENT_BYTES``. Dropping a
-segment takes a tenth of a millisecond.
+"""The size at which a segment of the change history is closed and a new one is started.
+
+A segment is also closed when it reaches ``SEGMENT_CHANGES`` changes. Both limits are checked at the end of each log
+entry. Dropping a segment takes 0.1 ms.
 """
 
 PACKED_CHANGE_BYTES_MAX: Final = 256
 PACKED_CHANGES_MAX: Final = 4096
-"""A segment is packed only if its changes average at most ``PACKED_CHANGE_BYTES_MAX``, so that large values stay shared
-with their rows, and if it has at most ``PACKED_CHANGES_MAX`` changes, which take a third of a millisecond to pack or
-unpack.
+"""The maximum number of changes in a history segment that is *packed* (encoded into one bytes object).
+
+Packing or unpacking this many changes takes a third of a millisecond. In addition, a segment is packed only if its
+changes average at most ``PACKED_CHANGE_BYTES_MAX`` bytes. Packing copies the values, and large values should keep
+sharing their memory with the stored rows.
 """
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder(tuple[list[str], list[bytes]]).decode
 
 SEGMENTS_PER_READ: Final = 4
-"""A read returns after this many segments, because each may have to be sorted first, in 0.2 ms."""
+"""The maximum number of history segments that one read examines. Each may need sorting first, which takes 0.2 ms."""
 
 SAMPLED_CHANGES: Final = 4
-"""So many changes of a segment stand for all when its shared memory is estimated."""
+"""How many changes of a history segment are sampled to estimate the memory that it shares with the stored rows."""
 
 SCANNED_MAX = 64
-"""To find the changes with a prefix, a range of fewer changes than this is searched linearly instead of being
-sorted.
-"""
+"""A prefix search over fewer changes than this scans them linearly. For more changes, it sorts them by key."""
 
 SAVED_BYTES_MIN = 4 * 1024 * 1024
 SAVED_BYTES_MAX = 16 * 1024 * 1024
-"""A checkpoint includes history of up to a quarter of the state's size, but that limit is kept between
-``SAVED_BYTES_MIN`` and ``SAVED_BYTES_MAX``. The maximum matters to an operator who deletes keys to make room on a disk:
-the deleted data must not all come back as history in the next checkpoint. The groups of a sharded cluster share both
-limits, in proportion to their slots.
+"""The maximum size of the change history that is saved in a checkpoint.
+
+The actual limit is a quarter of the state's size, clamped between ``SAVED_BYTES_MIN`` and this value. The maximum
+matters when an operator deletes keys to free disk space: the deleted data must not all reappear as history in the next
+checkpoint. In a sharded cluster, the Raft groups divide both bounds among them, in proportion to the slots that they
+own.
 """
 
 DELETED = b"deleted"
 EXPIRED = b"expired"
 CLEARED = b"cleared"
-"""``DELETED``, ``EXPIRED`` and ``CLEARED`` take the place of a record, and are shorter than any record
-(``DIGEST_BYTES``). ``CLEARED`` means that the change's key is a prefix, all of whose keys were deleted.
+"""The marker, stored in place of an encoded row, for a change that deleted all keys with a prefix.
+
+The key of such a change is the prefix. ``DELETED`` and ``EXPIRED`` above are the markers for a single key. All three
+are shorter than ``DIGEST_BYTES``, so they cannot be mistaken for an encoded row.
 """
 
 BARRIER_KEY: Final = ""
-"""The key of a change whose record is an encoded ``Barrier``. No real key is empty, and readers never get this
-change.
+"""The key under which a ``Barrier`` (a marker for a slot move or a prefix deletion) is stored in the history.
+
+No real key is empty. Readers of the history never receive such an item as a change.
 """
 
 
@@ -112,7 +120,10 @@ def last_whole_entry(place: Place) -> int:
 
 
 class Crossing(NamedTuple):
-    """A barrier and its position: ``revision`` is the index of its entry, and ``before`` the place just before it."""
+    """A ``Barrier`` (a marker for a slot move or a prefix deletion) together with its position in the history.
+
+    ``revision`` is the index of the barrier's log entry, and ``before`` is the position just before the barrier.
+    """
 
     revision: int
     before: Place
@@ -120,9 +131,9 @@ class Crossing(NamedTuple):
 
 
 class Change(NamedTuple):
-    """One change of a key, with the ``place`` just after it.
+    """One change of a key. ``place`` is the position in the history just after this change.
 
-    ``record`` is the row's record (``rows.Record``), or ``DELETED``, ``EXPIRED`` or ``CLEARED``.
+    ``record`` is the new encoded row (``rows.Record``), or one of the markers ``DELETED``, ``EXPIRED`` and ``CLEARED``.
     """
 
     place: Place
@@ -162,10 +173,10 @@ class Segment:
         return self._records
 
     def pack(self) -> None:
-        """Encode a closed segment of small changes into one bytes object, until it is read again.
+        """Encode a closed segment into one bytes object if its changes are small. The next read decodes it again.
 
-        The freed memory is reused by the next sets while it is still in the processor's cache, which saves a fifth of a
-        batch's time.
+        The following writes reuse the freed memory while it is still in the CPU cache, which saves a fifth of the time
+        of a write batch.
         """
         if self.size_bytes <= PACKED_CHANGE_BYTES_MAX * len(self._keys) and len(self._keys) <= PACKED_CHANGES_MAX:
             self._packed = _pack((self._keys, self._records))
@@ -177,7 +188,10 @@ class Segment:
         self._packed = b""
 
     def shared_bytes(self, is_shared: Callable[[str, bytes], bool]) -> int:
-        """See ``History.shared_bytes``. Small changes share nothing, since packing copies them."""
+        """Estimate how many bytes of this segment's encoded rows are also referenced outside the history.
+
+        See ``History.shared_bytes``. The result is 0 for a segment of small changes, because ``pack`` copies those.
+        """
         count = len(self._keys)
         if not count or self.size_bytes <= PACKED_CHANGE_BYTES_MAX * count:
             return 0
@@ -198,7 +212,10 @@ class Segment:
         return min(start + place.count, end) if place.count else end
 
     def entries_beyond(self, size_bytes: int) -> int:
-        """How many of the oldest entries must go, one at least, for the others to fit into ``size_bytes``."""
+        """Return how many of the oldest log entries must be dropped so that the rest fit into ``size_bytes``.
+
+        The result is at least 1.
+        """
         keys = self.keys
         records = self.records
         for at in range(len(self.entries) - 1, 0, -1):
@@ -241,9 +258,10 @@ class Segment:
 
 
 class History:
-    """The newest changes of one group.
+    """The most recent key changes of one Raft group, from which watches read.
 
-    While an entry is applied, ``Rows`` appends directly to ``keys`` and ``records``. Then ``close`` ends the entry.
+    While a log entry is applied, ``Rows`` appends its changes directly to ``keys`` and ``records``. A call of ``close``
+    then marks the end of that entry's changes.
     """
 
     __slots__ = (
@@ -288,7 +306,10 @@ class History:
         return self._size_bytes + self._open.size_bytes
 
     def shared_bytes(self, is_shared: Callable[[str, bytes], bool]) -> int:
-        """Estimate the part of ``size_bytes`` in records that others keep too, as ``is_shared(key, record)`` tells."""
+        """Estimate how much of ``size_bytes`` is encoded rows that are also referenced outside the history.
+
+        ``is_shared(key, record)`` returns whether a given encoded row is referenced elsewhere.
+        """
         return sum([segment.shared_bytes(is_shared) for segment in (self._open, *self._closed)])
 
     # Writing
@@ -305,19 +326,27 @@ class History:
         self.note(prefix, CLEARED)
 
     def expire(self, keys: list[str]) -> None:
-        """Add the expiry of these users' keys. An entry's memory is estimated from its Raft payload, which does not
-        contain them, so their size is added here.
+        """Record in the history that these user keys have expired.
+
+        The history estimates its memory from the size of each Raft entry's payload. Expired keys are not in the
+        payload, so their size is added to the estimate here.
         """
         self.keys += keys
         self.records += [EXPIRED] * len(keys)
         self._open.size_bytes += sum(map(len, keys))
 
     def add_bytes(self, size_bytes: int) -> None:
-        """Add to the history's estimate of its memory what the current entry writes beyond its Raft payload."""
+        """Increase the history's memory estimate, for data that the current entry writes but its payload does not
+        contain.
+        """
         self._open.size_bytes += size_bytes
 
     def withdraw_clear(self) -> bool:
-        """Take back the current entry's ``clear``, which a barrier will replace. Return whether there was one."""
+        """Remove the prefix deletion that ``clear`` recorded for the current log entry, and return whether there was
+        one.
+
+        The caller then records the deletion as a ``Barrier`` instead.
+        """
         segment = self._open
         if not segment.cleared or segment.cleared[-1] < (segment.ends[-1] if segment.ends else 0):
             return False
@@ -327,13 +356,18 @@ class History:
         return True
 
     def add_barrier(self, barrier: Barrier) -> None:
-        """Add a barrier, which must be the entry's last change."""
+        """Record a ``Barrier``, the marker for a slot move or a prefix deletion. It must be its log entry's last
+        change.
+        """
         self.keys.append(BARRIER_KEY)
         self.records.append(barriers.encode(barrier))
         self.add_bytes(BARRIER_BYTES + 2 * len(self.records[-1]))
 
     def close(self, index: int, size_bytes: int) -> None:
-        """End the entry at ``index``. ``size_bytes`` is the size of its payload, an upper bound of what it changed."""
+        """Mark the end of the changes of the log entry at ``index``.
+
+        ``size_bytes`` is the size of the entry's payload, which is used as an upper bound for the size of its changes.
+        """
         segment = self._open
         count = len(segment.keys)
         before = segment.ends[-1] if segment.ends else 0
@@ -378,15 +412,19 @@ class History:
     # Excerpts, which are sent between nodes
 
     def segment_start(self, index: int) -> int:
-        """Return the index after which the segment that holds the entry at ``index`` begins.
+        """Return the last log index before the history segment that contains the entry at ``index``.
 
-        An excerpt never spans segments, so this is the smallest ``after`` of an excerpt that ends with that entry.
+        The result of ``excerpt`` never spans segments. So this is the smallest ``after`` for which an excerpt still
+        includes that entry.
         """
         at = bisect_left(self._closed, index, key=_last_entry)
         return self._closed[at - 1].entries[-1] if at else self.oldest
 
     def excerpt(self, after: int, until: int) -> Excerpt:
-        """Copy the entries after ``after``, up to ``until`` or the end of their segment, whichever comes first."""
+        """Return a copy of the changes of the log entries after the index ``after``, up to the index ``until``.
+
+        The copy stops earlier if the history segment in which it starts ends before ``until``.
+        """
         assert after >= self.oldest, f"an excerpt after {after} of a history that begins after {self.oldest}"
         segment = self._open
         at = bisect_right(self._closed, after, key=_last_entry)
@@ -401,8 +439,10 @@ class History:
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
-        """Add an excerpt at the end. It must come from a group that records every deleted prefix as a barrier, as the
-        groups of a sharded cluster do.
+        """Append a piece that was copied from another history.
+
+        The piece must come from a Raft group that records every prefix deletion as a ``Barrier``, as all groups of a
+        sharded cluster do.
         """
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
@@ -432,10 +472,11 @@ class History:
     # Checkpoints
 
     def saved(self, state_bytes: int, share: float, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
-        """Return the newest changes as of this call, as blocks. The history may change while the blocks are read.
+        """Return the most recent changes as checkpoint blocks. The history may change while the blocks are consumed.
 
-        ``share`` is this group's part of the limits. ``current`` returns a key's record among the rows of the same
-        checkpoint. A change with that same record is saved without it, so that the record is not stored twice.
+        The blocks show the history as of this call. ``share`` is this Raft group's fraction of the size limits.
+        ``current(key)`` returns the key's encoded row in the same checkpoint. A change that wrote exactly that row is
+        saved without the row, so that it is not stored twice.
         """
         left = int(min(max(state_bytes // 4, SAVED_BYTES_MIN * share), SAVED_BYTES_MAX * share))
         segments: list[Segment] = []
@@ -470,12 +511,12 @@ class History:
             start = end
 
     def begin_after(self, index: int) -> None:
-        """Start an empty history after the entry at ``index``, because the state as of that entry was loaded."""
+        """Make this empty history start after the log index ``index``. Used when a state was loaded at that index."""
         assert not len(self), "a history that holds changes cannot begin anew"
         self.oldest = index
 
     def retire(self) -> Iterator[None]:
-        """Drop everything in small steps."""
+        """Free the whole history in small steps, yielding after each so that the event loop does not stall."""
         lists: list[list[Any]] = [part for segment in self._closed for part in (segment._keys, segment._records)]
         lists += [self.keys, self.records, self._deletions]
         self._deletions = []
@@ -514,15 +555,17 @@ class History:
         return found, Place(until)
 
     def moves_after(self, place: Place) -> list[Crossing]:
-        """The barriers of moves after ``place``."""
+        """Return the markers of all slot moves between Raft groups that were recorded after the position ``place``."""
         return self._moves[_count_until(self._moves, last_whole_entry(place)) :]
 
     def next_deletion(self, place: Place) -> Crossing | None:
-        """The first barrier of a deleted prefix after ``place``."""
+        """Return the first marker of a prefix deletion after the position ``place``, or None."""
         return _first_after(self._deletions, place)
 
     def next_crossing(self, place: Place, until: int) -> Crossing | None:
-        """The first barrier of any kind after ``place``, up to the entry ``until``."""
+        """Return the first marker of a slot move or prefix deletion after ``place``, up to the index ``until``, or
+        None.
+        """
         first = _first_after(self._moves, place)
         deletion = _first_after(self._deletions, place)
         if first is None or (deletion is not None and deletion.revision < first.revision):
@@ -587,10 +630,10 @@ def _barrier_in(record: bytes) -> Barrier:
 def _blocks(
     oldest: int, segments: list[Segment], skipped: int, open_entries: int, current: Callable[[str], bytes | None]
 ) -> Iterator[HistoryBlock]:
-    """Turn segments into blocks, without dividing an entry.
+    """Convert history segments to checkpoint blocks. The changes of one log entry always stay in one block.
 
-    The first ``skipped`` entries are left out. The last segment may grow meanwhile, so only its first ``open_entries``
-    entries are taken.
+    The first ``skipped`` entries are left out. The last segment may grow while the blocks are consumed, so only its
+    first ``open_entries`` entries are used.
     """
     # An empty history gets a block too, which carries ``oldest``. After a restart, a watch can resume from there.
     if sum([len(segment.entries) for segment in segments[:-1]]) + open_entries == skipped:

@@ -1,8 +1,8 @@
-"""Packs the answers to numbered idempotency ids into *runs*, which take about 11 bytes per id instead of 300.
+"""Packs the results of numbered idempotency ids into *runs*, which take about 11 bytes per id instead of 300.
 
-The commands of a client's batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids fall into *blocks* of 256
-consecutive numbers, and a run holds the answers that one entry gave to ids of one block. Only the storage differs: an
-id in a run is found and judged like any other.
+The commands of a client's batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids are grouped into *blocks* of 256
+consecutive numbers. A run holds the results that one log entry produced for the ids of one block. Only the storage
+differs: a packed id is looked up and checked for a retry like any other id.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from dkv.kv.commands import FINGERPRINT_BYTES, Id, Result
 from dkv.kv.structs import Answer, Run
 
 BLOCK_IDS: Final = 256
-"""With 256 ids in a block, an id's place in it fits into one byte."""
+"""The number of consecutively numbered idempotency ids per block. With 256, an id's position fits into one byte."""
 
 RUN_IDS_MIN = 4
-"""Fewer ids are not packed, because a run costs as much as two or three single ids."""
+"""The minimum number of idempotency ids that are packed into a ``Run``. A run costs as much as 2 or 3 single ids."""
 
 _DIGITS_MAX: Final = 9
 
@@ -42,7 +42,9 @@ def block_of(id: Id) -> tuple[Id, int] | None:
 
 
 def pack(answers: dict[Id, Answer]) -> tuple[dict[Id, Answer], list[Run]]:
-    """Divide the answers of one entry into those that stay single, and runs of the others."""
+    """Pack the numbered idempotency ids of one log entry. Return the answers that stay unpacked, and the
+    packed runs.
+    """
     by_block: dict[tuple[Id, int], dict[int, Answer]] = {}
     singles: dict[Id, Answer] = {}
     for id, answer in answers.items():
@@ -72,17 +74,17 @@ def _run_of(block: Id, members: dict[int, Answer]) -> Run:
 
 
 def answer_in(run: Run, id: Id, place: int) -> Answer:
-    """The answer to ``id``, which is at ``place`` in the run's block."""
+    """Unpack the stored answer for the idempotency id ``id``, whose position in the run's block of ids is ``place``."""
     position = run.places.index(place)
     width = _width(run)
     return Answer(id, run.fingerprints[position * width : (position + 1) * width], run.results[run.outcomes[position]])
 
 
 def in_slots(run: Run, slots: Collection[int]) -> Run | None:
-    """Return the part of the run whose ids belong to one of ``slots``, or None if that part is empty.
+    """Return a copy of ``run`` with only the idempotency ids that belong to ``slots``, or None if there are none.
 
-    In a sharded cluster, an id's slot is stored as an extra byte of its fingerprint. An id from before the cluster was
-    sharded has no such byte, and belongs to every slot.
+    A slot is a hash class of keys. In a sharded cluster, an id's slot is stored as an extra byte of its command's
+    fingerprint. An id from before the cluster was sharded has no such byte, and belongs to every slot.
     """
     width = _width(run)
     if width == FINGERPRINT_BYTES:
@@ -92,7 +94,7 @@ def in_slots(run: Run, slots: Collection[int]) -> Run | None:
 
 
 def without(run: Run, places: bytes) -> Run | None:
-    """The run without the ids at these places of its block; None if nothing is left."""
+    """Return a copy of ``run`` without the ids at the block positions ``places``, or None if no id remains."""
     own_places: bytes = run.places
     return _part(run, [position for position, place in enumerate(own_places) if place not in places])
 

@@ -1,29 +1,31 @@
-"""The idempotency table, which remembers the answer to each id so that a write takes effect once.
+"""The idempotency table, which stores the result for each id so that a retried write takes effect only once.
 
 The table is replicated state. The state machine consults it before each command that has an id. A failure such as
 ``CAS_MISMATCH`` is stored like any other result.
 
-Storage. The ids of one entry are kept in *groups* of up to 64 (unrelated to Raft groups). A group is stored in encoded
-form, which the state's digest and snapshots use as it is, so many ids cost one hash and one small object. A repeated
-command, which is rare, pays for decoding its group. Groups are forgotten whole and oldest first, when there are too
-many or they are too old on the state's clock. They are kept in segments: lists that only grow and are dropped whole, so
-that a snapshot shares them without copying.
+Storage. The ids of one log entry are kept in *groups* of up to 64 (unrelated to Raft groups). A group is stored in
+encoded form, and the state's digest and snapshots use those bytes directly. So many ids cost only one hash and one
+small object. A retried command has to decode its group, but retries are rare. Whole groups are forgotten, oldest first,
+when there are too many or when they are too old by the state's clock. Groups are kept in segments. A segment is a list
+that only grows and is dropped as a whole, so a snapshot can share it without copying.
 
-Scopes. Each access token has ids of its own, so an id is paired with its token's name. An id lacks that name if it was
+Scopes. Each access token has its own ids, so an id is paired with its token's name. An id has no token name if it was
 sent anonymously, before feature level 5, or through a node that did not know of that level yet. So one attempt of a
-write may have the name and another may not, in either order. An id with a name and one without count as the same id if
-they come with the same command.
+write may have the name while an earlier or later attempt does not. An id with a name and the same id without one count
+as equal if they come with the same command.
 
-Marks. An id that is not found may have been forgotten. So all attempts of a call carry the same *mark* (``MarkedId``),
-roughly the time at which the call began, and each group keeps the greatest mark of its ids. The table's *floor* is the
-greatest mark of any forgotten group. Invariant: an attempt whose id is not found runs only if its mark is above the
-floor. Had an earlier attempt run and been forgotten, the floor would have reached that mark. This argument needs no
-clock: marks only have to grow, so that new calls are above the floor (``log_clock.MarkClock``).
+Marks. If an id is not found, it may be new or it may have been forgotten. To decide, all attempts of a call carry the
+same *mark* (``MarkedId``), which is roughly the time at which the call began. Each group keeps the greatest mark of its
+ids. The table's *floor* is the greatest mark of any forgotten group. Invariant: an attempt whose id is not found runs
+only if its mark is above the floor. If an earlier attempt had run and been forgotten, the floor would have reached that
+mark. This argument does not rely on accurate clocks. Marks only have to grow, so that new calls are above the floor
+(``log_clock.MarkClock``).
 
 Transient ids. A node that forwards a write gives it an id with the name ``TRANSIENT``, and needs that id only until the
-request's deadline. These ids have a queue, a capacity and a floor of their own, so they never displace a caller's id.
+request's deadline. These ids have their own queue, capacity and floor, so they never displace a client's id.
 
-The constants below decide what an entry does, so all nodes must agree on them. Changing one needs a feature level.
+The constants below affect the outcome of applying an entry, so all nodes must agree on them. Changing one needs a new
+feature level.
 """
 
 from __future__ import annotations
@@ -44,38 +46,51 @@ from dkv.kv.digest import hash_part
 from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run, TransientHorizonBlock
 
 IDS_MAX = 200_000
-"""The table's capacity in units of *weight*, where a single id weighs 1 (see ``weight_of``). That is some 60 MB, and
-six seconds at the highest rate of single writes.
+"""The capacity of the idempotency table, counted in unpacked ids. Packed ids count for less (see ``weight_of``).
+
+A full table takes about 60 MB, and covers six seconds at the maximum throughput of single writes.
 """
 
 BYTES_PER_WEIGHT: Final = 300
-"""The memory of a single id, by the 60 MB of a full table. Packed ids of the same weight take less."""
+"""The estimated memory of one unpacked idempotency id, derived from the 60 MB that a full table takes.
+
+Packed ids that use the same share of the table's capacity take less memory.
+"""
 
 RUN_BYTES_PER_ID: Final = 120
-"""This many bytes of a run (packed ids, see ``id_runs``) weigh as much as one single id. The table can then hold two
-million ids of large batches, in less memory than ``IDS_MAX`` single ids take.
+"""How many bytes of packed idempotency ids (see ``id_runs``) count as one id against the capacity ``IDS_MAX``.
+
+With this value the table can hold two million ids of large batches, in less memory than ``IDS_MAX`` unpacked ids take.
 """
 
 ID_AGE_MS_MAX = 10 * 60_000
 """Ids are forgotten at this age, which is longer than any client keeps retrying."""
 
 TRANSIENT: Final = ""
-"""Stands in a transient id where other ids have a token's name, which is never empty. Used from feature level 7 on."""
+"""The access token name that marks an idempotency id as *transient*: made by a node for a write that it forwards.
+
+A real token's name is never empty. Transient ids are used from feature level 7 on.
+"""
 
 TRANSIENT_SHARE: Final = 4
 TRANSIENT_AGE_MS_MAX: Final = 70_000
-"""Transient ids get room for a quarter of ``IDS_MAX`` more, which is over ten seconds of forwarded writes. They are
-forgotten at an age above the longest deadline of a request.
+"""The age at which transient idempotency ids (those that nodes give to forwarded writes) are forgotten.
+
+It is longer than the longest deadline of a request. Transient ids have their own capacity of ``IDS_MAX //
+TRANSIENT_SHARE``, a quarter of ``IDS_MAX``, which covers over ten seconds of forwarded writes.
 """
 
 GROUP_IDS_MAX = 64
-"""The most single ids in a group. It limits the cost of finding a repeated id to about 15 µs. A run never weighs more
-than this either.
+"""The maximum number of unpacked idempotency ids that are encoded together as one ``Group``.
+
+This keeps the look-up of a retried id, which decodes its group, to about 15 µs. A group of packed ids never counts for
+more than this against the table's capacity either.
 """
 
 AGED_GROUPS_MAX = 256
-"""One entry forgets at most this many groups because of their age, so that after a quiet night the table is not dropped
-all at once.
+"""The maximum number of groups of idempotency ids that one log entry removes because of their age.
+
+Without this limit, the first write after a long idle period would drop the whole table at once.
 """
 
 SEGMENT_GROUPS = 512
@@ -101,34 +116,47 @@ def fingerprint_of(op: object, key: object, value: object, cas: object, ttl_ms: 
 
 
 def encode_group(group: Group) -> bytes:
-    """Encode a group. Without a mark and a run it has just the three fields that versions before 0.8 write and hash."""
+    """Encode a group of idempotency ids.
+
+    If the group has neither a ``mark`` nor a ``run``, only its first three fields are encoded. That matches the bytes
+    that dkv versions before 0.8 write and hash.
+    """
     return _encode(group if group.mark or group.run is not None else (group.index, group.time_ms, group.answers))
 
 
 def weight_of(singles: int, data: bytes) -> int:
-    """Return the weight of the encoded group ``data``, which counts against ``IDS_MAX``. ``singles`` is its number of
-    single ids, and is 0 for a run.
+    """Return how much of the table's capacity ``IDS_MAX`` the encoded group of ids ``data`` uses.
+
+    ``singles`` is the number of unpacked ids in the group. It is 0 for a group of packed ids, which is counted by its
+    size in bytes.
     """
     return singles or 1 + len(data) // RUN_BYTES_PER_ID
 
 
 def hash_horizon(horizon: HorizonBlock) -> int:
-    """Return what the horizon (the table's record of what it has forgotten) adds to the state's digest."""
+    """Return the contribution of ``horizon``, the table's record of which ids it has forgotten, to the state's hash."""
     return hash_part(_encode(horizon)) if horizon.is_saved else 0
 
 
 def is_transient(id: Id) -> bool:
-    """Whether a node made this id, or this block of ids."""
+    """Return whether this idempotency id, or block of ids, was made by a node for a forwarded write, not by a
+    client.
+    """
     return not isinstance(id, str) and id[0] == TRANSIENT
 
 
 def has_transient_ids(group: Group) -> bool:
-    """Whether the group's ids are transient. No group has both kinds."""
+    """Return whether the group's ids were made by nodes for forwarded writes. A group never mixes these with clients'
+    ids.
+    """
     return is_transient(group.answers[0].id if group.run is None else group.run.block)
 
 
 class _Queue:
-    """Encoded groups, oldest first. ``floor`` is the greatest mark of those that were dropped."""
+    """A queue of encoded groups of idempotency ids, oldest first.
+
+    ``floor`` is the greatest call timestamp (*mark*) in any group that was dropped from the queue.
+    """
 
     __slots__ = ("_first", "_oldest", "floor", "segments", "weight")
 
@@ -146,7 +174,7 @@ class _Queue:
         self.weight += weight_of(singles, data)
 
     def oldest(self) -> GroupIds:
-        """The oldest group, which is decoded only once."""
+        """The oldest group of ids in the queue. The decoded group is cached."""
         if self._oldest is None:
             self._oldest = _decode_ids(self.segments[0][self._first])
         return self._oldest
@@ -177,10 +205,10 @@ class _Queue:
 
 
 class IdempotencyTable:
-    """The answers to the idempotency ids of the last minutes.
+    """The stored results for the idempotency ids of the last few minutes.
 
-    Call ``recall`` and ``record`` while an entry is applied, and ``close`` at its end. ``digest`` is the sum of the
-    hashes of all groups.
+    Call ``recall`` and ``record`` while a log entry is applied, and ``close`` at the end of the entry. The ids are
+    stored in encoded groups, and ``digest`` is the sum of the hashes of all groups.
     """
 
     __slots__ = (
@@ -204,16 +232,18 @@ class IdempotencyTable:
 
     def __init__(self) -> None:
         self._groups: dict[Id, bytes] = {}
-        """Maps each single id to the encoded group that holds it."""
+        """Maps each idempotency id that is not packed into a ``Run`` to the encoded group of ids that contains it."""
         self._runs: dict[Id, list[tuple[bytes, bytes]]] = {}
-        """Maps a block of numbered ids (``id_runs``) to its runs, oldest first: for each, its ids' positions in the
-        block and its encoded group.
+        """The index of the packed idempotency ids (see ``id_runs``).
+
+        It maps the name of a block of numbered ids to a list of pairs, oldest first. Each pair describes one packed
+        run: the positions of its ids in the block, and the encoded group that holds it.
         """
         self._ids_in_runs = 0
         self.size_bytes = 0
         """The encoded size of all groups, as in a checkpoint."""
         self.newest_mark = 0
-        """The greatest mark that the table has ever held."""
+        """The greatest call timestamp (*mark*) of any idempotency id that the table has ever held."""
         self._inherited_ms = 0
         self._callers = _Queue()
         self._transient = _Queue()
@@ -223,12 +253,16 @@ class IdempotencyTable:
         self._fresh_mark = 0
         self._has_fresh_transient = False
         self._may_pack = False
-        """Whether the current entry has a ``MarkedId``, which proves that all nodes can read runs."""
+        """Whether the current log entry's ids may be packed (see ``id_runs``).
+
+        It is true if the entry has a ``MarkedId``, because that proves that all nodes can read packed ids.
+        """
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
-        """The last group that was decoded. A repeated batch asks for the same group again and again."""
+        """A cache of the last decoded group of ids. A retried batch looks up many ids of the same group in a row."""
         self._scopes: dict[str, int] = {}
-        """Maps an access token's name to the number of its single ids and runs, including the current entry's. Tokens
-        without any are left out.
+        """Maps an access token's name to the number of its stored ids, including those of the current log entry.
+
+        A packed run of ids counts as one. Tokens that have no ids are left out.
         """
         self.digest = 0
 
@@ -242,7 +276,7 @@ class IdempotencyTable:
 
     @property
     def floor(self) -> int:
-        """The floor of callers' ids."""
+        """The greatest call timestamp (*mark*) among the clients' idempotency ids that the table has forgotten."""
         return self._callers.floor
 
     @property
@@ -251,7 +285,10 @@ class IdempotencyTable:
 
     @property
     def highest_floor(self) -> int:
-        """A new call's mark has to be above this, whoever made its id."""
+        """The greatest call timestamp (*mark*) of any forgotten id, whether a client or a forwarding node made that id.
+
+        The mark of a new call must be above this value.
+        """
         return max(self._callers.floor, self._transient.floor)
 
     @property
@@ -264,18 +301,20 @@ class IdempotencyTable:
         return self._transient if is_transient(id) else self._callers
 
     def has_expired(self, id: Id, mark: int) -> bool:
-        """Whether this id, which came with this mark, may have been forgotten."""
+        """Return whether the call timestamp ``mark`` is so old that the table may already have forgotten ``id``."""
         return NO_MARK < mark <= self._queue_of(id).floor
 
     def refusal(self, id: Id, clock_ms: int) -> Result:
-        """The result of a command whose id is not found and whose mark has expired."""
+        """Return the ``MARK_EXPIRED`` result, for a command whose id is not found and is old enough to have been
+        forgotten.
+        """
         return Result(Code.MARK_EXPIRED, self._queue_of(id).floor, False, self.reach_ms(clock_ms))
 
     def reach_ms(self, clock_ms: int) -> int:
-        """Return a number of milliseconds such that no id younger than that has been forgotten.
+        """Return how far back, in milliseconds, the table is complete: no younger id has been forgotten.
 
-        While the table is not full, ids are forgotten only for their age, so the answer is ``ID_AGE_MS_MAX``. It is
-        less if the table is full, or if slots have arrived from a Raft group that had forgotten younger ids.
+        While the table is not full, ids are forgotten only because of their age, so the result is ``ID_AGE_MS_MAX``. It
+        is less if the table is full, or if keys have moved here from a Raft group that had forgotten younger ids.
         """
         reach_ms = ID_AGE_MS_MAX
         if self._callers.weight + GROUP_IDS_MAX > IDS_MAX:
@@ -283,7 +322,10 @@ class IdempotencyTable:
         return min(reach_ms, clock_ms - self._inherited_ms) if self._inherited_ms else reach_ms
 
     def note(self, id: Id | MarkedId) -> Id:
-        """Note the id's mark for this entry's groups, and return the id under which to ``record`` the answer."""
+        """Record the id's call timestamp (*mark*) for the current log entry, and return the id without it.
+
+        Pass the returned id to ``record`` to store the command's result.
+        """
         if not isinstance(id, MarkedId):
             return id
         self.note_mark(id.mark)
@@ -295,10 +337,11 @@ class IdempotencyTable:
             self._fresh_mark = mark
 
     def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
-        """Return the stored answer for ``id``, or None.
+        """Return the stored answer for the idempotency id ``id``, or None.
 
-        An answer under exactly this id is returned even if it was for another command. An answer under the id's other
-        form (with or without a token's name) is returned only if its fingerprint matches.
+        An answer stored under exactly this id is returned even if it was for a different command. The same id may also
+        be stored with or without an access token's name. An answer stored under that other form is returned only if its
+        command has the same ``fingerprint``.
         """
         answer = self.find(id)
         if answer is not None or (isinstance(id, str) and not self._scopes) or is_transient(id):
@@ -340,11 +383,12 @@ class IdempotencyTable:
             self._count(id, 1)
 
     def inherit(self, runs: list[Run], floor: int, newest_mark: int, forgotten_ms: int) -> None:
-        """Take over ids from another Raft group's table, when slots (hash classes of keys) move here from that group.
+        """Take over idempotency ids from another Raft group, when slots (hash classes of keys) move here from that
+        group.
 
-        The ids are ``runs``, and the single ones that the caller records in this entry. The other arguments describe
-        what the source's table has forgotten. They are needed because a call whose id the source has forgotten will
-        send its next attempt here.
+        ``runs`` holds the packed ids. The caller adds the unpacked ids with ``record`` in the same log entry. The other
+        arguments describe which ids the source group has already forgotten. This group needs to know that, because it
+        will receive the retries of calls whose ids the source has forgotten.
         """
         self.note_mark(newest_mark)
         for run in runs:
@@ -359,7 +403,9 @@ class IdempotencyTable:
         self.newest_mark = max(self.newest_mark, floor)
 
     def _count(self, id: Id, change: int) -> None:
-        """Add ``change`` to the count in ``_scopes``, if the id or block has a token's name."""
+        """Add ``change`` to the id count of the access token named in ``id``. Ids without a token name are
+        not counted.
+        """
         if not isinstance(id, str) and id[0] != TRANSIENT and (count := self._scopes.pop(id[0], 0) + change):
             self._scopes[id[0]] = count
 
@@ -444,11 +490,14 @@ class IdempotencyTable:
 
     @property
     def has_marks_or_runs(self) -> bool:
-        """Whether the table holds anything that needs feature level 6."""
+        """Whether the table has held ids with call timestamps, or holds packed ids. Both need feature level 6."""
         return self.newest_mark > 0 or self._ids_in_runs > 0
 
     def groups(self) -> Iterator[bytes]:
-        """All groups as of this call, each kind oldest first. The table may change while they are read."""
+        """Return all encoded groups of ids as of this call: clients' ids first, then the ids of forwarded writes.
+
+        Each of the two sequences is ordered oldest first. The table may change while the iterator is consumed.
+        """
         return chain(self._callers.groups(), self._transient.groups())
 
     def groups_after(self, index: int) -> Iterator[tuple[Group, int]]:

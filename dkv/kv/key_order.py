@@ -23,25 +23,31 @@ from typing import Any, Final
 from dkv.kv.deferred_free import emptied
 
 CHUNK_KEYS = 4096
-"""The target size of a chunk, which is split at twice this size. Sorting a chunk takes two milliseconds at most. A
-million keys make 150 to 200 chunks.
+"""The target number of keys in one chunk of the sorted key index. A chunk is split at twice this size.
+
+Sorting a chunk takes at most two milliseconds. A million keys make 150 to 200 chunks.
 """
 
 WAITING_MAX = 8192
-"""How many added or removed keys may wait before they are distributed to their chunks. That then takes two or three
-milliseconds, with some forty keys for each chunk. With half this limit and half of ``CHUNK_KEYS``, adding a key was
-measured to cost a third more.
+"""How many added or removed keys may be buffered before they are distributed to the chunks of the key index.
+
+Distributing this many takes two or three milliseconds, with about forty keys per chunk. In a measurement with both this
+limit and ``CHUNK_KEYS`` halved, adding a key cost a third more.
 """
 
 RUN_KEYS = 256
 RUNS_MAX = 16
-"""A *run* (a sorted list of waiting keys) or a sorted part of a chunk takes no more keys once it has ``RUN_KEYS``.
-Beyond ``RUNS_MAX`` of either kind they are merged, because reading a page has to search each of them.
+"""The maximum number of sorted lists of buffered keys (*runs*), and of sorted parts in one chunk.
+
+Beyond this number the runs or parts are merged, because reading a page of a scan has to search each of them. A run or
+part stops growing once it has ``RUN_KEYS`` keys.
 """
 
 MAINTAINED_MAX: Final = 2
-"""The most chunks that are split or tidied after one log entry. Chunks fill at the same pace, so all are due at nearly
-the same time, and 200 in a row would take half a second.
+"""The maximum number of chunks of the key index that are split or cleaned up after one log entry.
+
+Chunks fill at the same speed, so they all need this work at nearly the same time. Processing 200 chunks at once would
+take half a second.
 """
 
 LAST_CHARACTER: Final = "\U0010ffff"
@@ -54,9 +60,10 @@ def end_of(prefix: str) -> str | None:
 
 
 def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterator[list[str]]:
-    """Merge the sorted parts of a chunk, from the name ``first`` on.
+    """Merge the sorted parts of a chunk, and yield its keys from ``first`` on as sorted lists.
 
-    Each yielded list has ``size`` names of the first part, and the names of the other parts that sort among them.
+    ``ends`` holds the offset at which each part ends. Each yielded list has ``size`` keys of the first part, plus the
+    keys of the other parts that fall in the same range.
     """
     taken = [bisect_left(chunk, first, ends[part - 1] if part else 0, ends[part]) for part in range(len(ends))]
     for begin in range(taken[0], ends[0], size):
@@ -72,11 +79,12 @@ def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterato
 
 
 class KeyOrder:
-    """A sorted set of keys that is cheap to change.
+    """A sorted set of keys in which adding and removing keys is cheap.
 
-    The owner appends each new key to ``fresh`` and each removed key to ``lost``, and calls ``settle`` after each entry.
-    Several methods take a function ``with_rows``, which filters a list of names down to those that have a row. It gets
-    a whole chunk at once, to save a call for each name.
+    The owner appends each new key to ``fresh`` and each removed key to ``lost``, and calls ``settle`` after each log
+    entry. Removed keys stay in the internal lists for a while. So several methods take a function ``with_rows``, which
+    returns those keys of a list that still have a stored row. It is given a whole chunk of keys at once, to avoid one
+    call per key.
     """
 
     __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs", "sorted_names")
@@ -85,11 +93,13 @@ class KeyOrder:
         self.fresh: list[str] = []
         """New keys that are not in their chunks yet."""
         self.runs: list[list[str]] = []
-        """More new keys that are not in their chunks yet, in lists that readers have sorted."""
+        """Sorted lists of new keys that are not in their chunks yet. Readers move keys here from ``fresh`` and sort
+        them.
+        """
         self.lost: list[str] = []
-        """Removed keys that are not counted in ``_gone`` yet."""
+        """Removed keys that have not been added to the per-chunk counts of removed keys (``_gone``) yet."""
         self.sorted_names = 0
-        """How many names were sorted in chunks so far. A reader of many chunks limits its work by this."""
+        """The total number of keys sorted in chunks so far. A scan over many chunks watches this to limit its work."""
         self._bounds = [""]
         """The lower bound of each chunk. ``_chunks``, ``_ends`` and ``_gone`` are parallel to this list."""
         self._chunks: list[list[str]] = [[]]
@@ -99,10 +109,17 @@ class KeyOrder:
         """
         self._gone = [0]
         self._due: list[str] = []
-        """The chunks that are too long or have too many names without a row, each represented by one of its names."""
+        """The chunks that need maintenance, because they are too long or list too many removed keys.
+
+        Each chunk is identified by one of its keys.
+        """
 
     def settle(self, with_rows: Callable[[list[str]], list[str]]) -> None:
-        """Distribute the waiting keys if there are enough of them, and split or tidy a few chunks that are due."""
+        """Do deferred maintenance of the index. Call this after each log entry.
+
+        If enough keys are buffered, they are moved into their chunks. Then a few chunks that need it are split, or
+        cleared of removed keys.
+        """
         if self._waiting() + len(self.lost) >= WAITING_MAX or len(self.runs) > RUNS_MAX:
             self._distribute()
         if not self._due:
@@ -111,9 +128,9 @@ class KeyOrder:
             self._maintain(self._due.pop(), with_rows)
 
     def slices(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
-        """Yield the names from ``first`` up to but excluding ``end``, in sorted lists of up to ``size``.
+        """Yield the keys from ``first`` up to but excluding ``end``, in sorted lists of up to ``size``.
 
-        The keys must not change meanwhile.
+        The lists may still include removed keys and duplicates. The set of keys must not change during the iteration.
         """
         if self.fresh:
             self._sort_fresh()
@@ -146,9 +163,9 @@ class KeyOrder:
         return sum(map(len, self._chunks[:place])) - sum(self._gone[:place]) + bisect_left(self._sort(place), name)
 
     def cut(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> KeyOrder:
-        """Remove and return the names from ``first`` up to but excluding ``end``.
+        """Remove the keys from ``first`` up to but excluding ``end``, and return them as a new ``KeyOrder``.
 
-        Whole chunks are moved, and only the two at the ends are split.
+        Whole chunks are moved. Only the two chunks at the ends of the range have to be split.
         """
         self._distribute()
         low = self._split_at(first, with_rows)
@@ -182,7 +199,10 @@ class KeyOrder:
         return taken
 
     def retire(self) -> Iterator[None]:
-        """Drop all names, one chunk in each step, and the last chunks more slowly (see ``deferred_free``)."""
+        """Free the whole index in small steps, so that the event loop does not stall.
+
+        Each step frees one chunk of keys. The last chunks are freed a few keys at a time (see ``deferred_free``).
+        """
         chunks = self._chunks
         self._bounds = [""]
         self._chunks = [[]]
@@ -198,8 +218,9 @@ class KeyOrder:
         return bisect_right(self._bounds, key) - 1
 
     def _distribute_runs_to(self, place: int) -> None:
-        """Move into the chunk at ``place`` the keys of ``runs`` that belong to it. The keys of other chunks stay, since
-        the reader of a page does not need them.
+        """Move the buffered keys in ``runs`` that belong to the chunk at position ``place`` into that chunk.
+
+        Keys of other chunks stay in ``runs``, because the scan page that is being read does not need them.
         """
         following = place + 1
         for run in self.runs:
@@ -210,8 +231,10 @@ class KeyOrder:
                 del run[start:stop]
 
     def _sort_fresh(self) -> None:
-        """Sort the ``fresh`` keys into a small run. Sorting all waiting keys for each page would mean thousands of
-        cache misses.
+        """Move the new keys in ``fresh`` into a short sorted list in ``runs``.
+
+        The lists are kept short because sorting all buffered keys for each scan page would cause thousands of CPU cache
+        misses.
         """
         if not self.runs or len(self.runs[-1]) >= RUN_KEYS:
             self.runs.append([])
@@ -229,7 +252,7 @@ class KeyOrder:
         chunk += keys
 
     def _distribute(self) -> None:
-        """Put the waiting keys into their chunks, and count the removed ones."""
+        """Move all buffered new keys into their chunks, and update each chunk's count of removed keys."""
         while self.runs:
             self.fresh += self.runs.pop()
         if self.fresh:
@@ -257,9 +280,9 @@ class KeyOrder:
             start = stop
 
     def _sort_tail(self, place: int) -> None:
-        """Sort the chunk's tail, so that it has only sorted parts.
+        """Sort the unsorted keys at the end of the chunk at position ``place``, so that all its parts are sorted.
 
-        The parts stay separate while the chunk grows, because merging them would cost a cache miss for each name.
+        The sorted parts are not merged while the chunk grows, because merging would cost a CPU cache miss for each key.
         """
         chunk = self._chunks[place]
         ends = self._ends[place]
@@ -286,7 +309,10 @@ class KeyOrder:
         return chunk
 
     def _maintain(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> None:
-        """Tidy the chunk of ``name``. Then split it if it is too long, or join it with its neighbour if it is short."""
+        """Purge removed keys from the chunk that covers ``name``, and then split or merge that chunk if needed.
+
+        The chunk is split if it is too long, and merged with its neighbour if it is short.
+        """
         place = self._place(name)
         if self.lost or self._gone[place]:
             # A name may occur twice, and splitting the chunk between the two copies would leave the key counted twice
@@ -302,7 +328,9 @@ class KeyOrder:
             self._join_if_short(place)
 
     def _join_if_short(self, place: int) -> None:
-        """Join the chunk with the one before it, if both together are short."""
+        """Merge the chunk at position ``place`` into the previous one, if together they have under
+        ``CHUNK_KEYS`` keys.
+        """
         chunks = self._chunks
         gone = self._gone
         if 0 < place < len(chunks) and len(chunks[place - 1]) + len(chunks[place]) < CHUNK_KEYS:
@@ -311,7 +339,7 @@ class KeyOrder:
             self._drop(place)
 
     def _tidy(self, place: int, with_rows: Callable[[list[str]], list[str]]) -> None:
-        """Remove duplicates and names without a row from the chunk."""
+        """Remove duplicate keys, and keys that no longer have a stored row, from the chunk at position ``place``."""
         chunk = self._chunks[place]
         left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
         self._chunks[place] = list(set(left))

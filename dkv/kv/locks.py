@@ -42,8 +42,9 @@ from dkv.kv.digest import hash_part
 from dkv.kv.expiries import Expiries
 
 CLAIMS_MAX: Final = 100_000
-"""The most holders and waiters of all locks together. That many take some 50 MB, and a checkpoint lists them in 1
-ms.
+"""The maximum total number of lock holders and waiters, over all locks.
+
+That many take about 50 MB of memory, and a checkpoint needs 1 ms to list them.
 """
 
 WAITING_MAX: Final = 1000
@@ -51,24 +52,29 @@ WAITING_MAX: Final = 1000
 
 NAME_BYTES_MAX: Final = 512
 LABEL_BYTES_MAX: Final = 256
-"""Both limits are in bytes of UTF-8."""
+"""The maximum size of a lock holder's label, in bytes of UTF-8. ``NAME_BYTES_MAX`` limits a lock's name likewise."""
 
 UNCLAIMED_MS: Final = 5000
-"""How long a waiter has to claim a lock that was passed on to it. It is enough for an election, and equals the time for
-which a waiter keeps its place without asking again (``dkv.store.locks.PLACE_S``).
+"""When a lock is passed to a waiter, the time within which that waiter must renew the lock to keep it.
+
+It is long enough for a leader election. It equals the time for which a waiter keeps its place in the queue without
+repeating its request (``dkv.store.locks.PLACE_S``).
 """
 
 GRANTS_KEPT: Final = 4096
-"""How many of the newest grants are kept, so that the store can wake their waiters. The store looks after each turn (a
-pass of the node's Raft work), and one turn makes fewer grants than this. They are not part of the replicated state.
+"""How many of the most recent lock grants are kept, so that the store can wake the clients that waited for them.
+
+The store checks for new grants after each iteration of the node's Raft loop, and one iteration makes fewer grants than
+this. The list of grants is not part of the replicated state.
 """
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A holder of a lock, or a waiter for it.
+    """A client that holds a lock or waits for it.
 
-    ``id`` identifies the client, and ``label`` is what other clients see of it. ``until_ms``, on the state's clock, is
-    when the holder loses the lock or the waiter its place. A ``ttl_ms`` of 0 means that an admin has revoked the grant.
+    ``id`` identifies the client, and ``label`` is the description of it that other clients see. ``until_ms`` is the
+    time, on the state's clock, at which a holder loses the lock or a waiter loses its place in the queue. A ``ttl_ms``
+    of 0 means that an admin has revoked the grant.
     """
 
     id: str
@@ -78,7 +84,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_revoked(self) -> bool:
-        """Whether renewals are refused. The holder keeps the lock for the time that it was promised."""
+        """Whether an admin revoked this grant. The holder then keeps the lock until it expires, but cannot renew it."""
         return self.ttl_ms == 0
 
 
@@ -107,17 +113,17 @@ class _LockRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
 
 
 _AT_ONCE: Final = "now"
-"""The value of a ``REVOKE_LOCK`` that passes the lock on without waiting for the holder's time to end."""
+"""The value of a ``REVOKE_LOCK`` command that takes the lock from its holder at once, instead of at its expiry."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_request: Final = msgspec.msgpack.Decoder(_LockRequest).decode
 
 
 def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, command_id: str = "") -> Command:
-    """Make the command that asks for a lock and, if the lock is taken, queues for ``wait_ms``.
+    """Build the command that acquires a lock or, if another client holds it, waits in its queue for ``wait_ms``.
 
-    If the holder sends it, the lock is renewed. If a waiter does, the waiter keeps its place. Raises ``BadRequest`` or
-    ``TooLarge``.
+    If the current holder sends this command, the lock is renewed. If a client that is already waiting sends it, that
+    client keeps its place in the queue. Raises ``BadRequest`` or ``TooLarge``.
     """
     _validate(name, id, ttl_ms, command_id)
     if _size("label", label) > LABEL_BYTES_MAX:
@@ -141,9 +147,10 @@ def unlock(name: str, id: str, command_id: str = "") -> Command:
 
 
 def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str = "") -> Command:
-    """Make the command that refuses further renewals of the grant ``token`` or, with None, of the current grant.
+    """Build the command that revokes a lock, so that its holder cannot renew it any more.
 
-    With ``at_once`` the lock is passed on immediately. Raises ``BadRequest`` or ``TooLarge``.
+    ``token`` is the fencing token of the grant to revoke, or None for the current grant. With ``at_once``, the holder
+    loses the lock immediately. Raises ``BadRequest`` or ``TooLarge``.
     """
     validate_name(name)
     validate_id(command_id)
@@ -223,11 +230,13 @@ class Locks:
         5 on.
         """
         self.keeps_grants = False
-        """Whether a holder that asks again keeps at least the time that it has. The request may be an old one, which
-        was delayed until a later one had been promised more. True from feature level 7 on.
+        """Whether a repeated lock request by the holder can only extend the lock, and never shorten it.
+
+        This matters because a delayed old request may arrive after a newer request was promised a later expiry. True
+        from feature level 7 on.
         """
         self._kept_since = 0
-        """The newest token that is no longer in ``grants``."""
+        """The fencing token of the newest grant that has been dropped from ``grants``."""
         self._locks: dict[str, Lock] = {}
         self._hashes: dict[str, int] = {}
         self._expiries = Expiries()
@@ -313,12 +322,14 @@ class Locks:
         return Result(Code.OK, lock.token, True)
 
     def sweep(self, index: int, clock_ms: int, count_max: int) -> None:
-        """Pass on or free up to ``count_max`` expired locks. Called at the beginning of an entry."""
+        """Release up to ``count_max`` expired locks, and grant each to its next waiter. Called as a log entry
+        begins.
+        """
         for name in self._expiries.take(clock_ms, count_max):
             self._replace(name, self._pass_on(name, self._locks[name], index, clock_ms))
 
     def _expire_if_due(self, name: str, index: int, clock_ms: int) -> None:
-        """Pass on or free this lock if it has expired and ``sweep`` has not reached it yet."""
+        """If this lock has expired and ``sweep`` has not handled it yet, release it and grant it to its next waiter."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.until_ms <= clock_ms:
             self._put(name, self._pass_on(name, lock, index, clock_ms))
@@ -384,13 +395,14 @@ class Locks:
         return newer[::-1]
 
     def next_expiry_ms(self) -> int | None:
-        """When the next lock is due to be swept: see ``Expiries.next_ms``."""
+        """Return when ``sweep`` next has an expired lock to release, or None if never (see ``Expiries.next_ms``)."""
         return self._expiries.next_ms()
 
     @property
     def digest(self) -> int:
-        """What the locks add to the state's digest (hash). It is 0 until the first grant, as in versions without
-        locks.
+        """The contribution of the locks to the state's hash.
+
+        It is 0 until a lock is first granted, so that the hash matches that of dkv versions without locks.
         """
         return self._digest + _hash_token(self.token)
 
@@ -426,8 +438,10 @@ def _waiting(lock: Lock, clock_ms: int) -> tuple[Claim, ...]:
 
 
 def _queue_with(waiting: tuple[Claim, ...], claim: Claim, *, wants_to_wait: bool) -> tuple[Claim, ...]:
-    """Return the queue of waiters after a request by ``claim``'s client. A new client is appended. One that asks again
-    keeps its place, or leaves the queue if it no longer wants to wait.
+    """Return a lock's queue of waiters, updated for a lock request from the client in ``claim``.
+
+    A new client is appended. A client that is already in the queue keeps its place. If ``wants_to_wait`` is false, the
+    client is left out of the queue.
     """
     if not wants_to_wait:
         return tuple(other for other in waiting if other.id != claim.id)

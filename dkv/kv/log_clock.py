@@ -25,15 +25,18 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 MARK_STEP_MS: Final = 100
-"""Marks (see ``MarkClock``) are rounded down to multiples of this. Successive requests then have identical HTTP
-headers, whose parsed form a node caches (``dkv.api.lane.heads``).
+"""The granularity of *marks*, the timestamps that clients attach to their calls (see ``MarkClock``).
+
+Marks are rounded down to multiples of this value. Successive requests then have identical HTTP headers, so a node can
+reuse the cached parsed headers (``dkv.api.lane.heads``).
 """
 
 
 class Promise(NamedTuple):
-    """How long a reply guarantees that a lock is held: for ``waited_s + ttl_s`` from the request's arrival.
+    """The time for which a reply guarantees a lock: ``waited_s + ttl_s`` seconds from the request's arrival.
 
-    ``waited_s`` of that time has passed at the node, and ``ttl_s`` is left.
+    ``waited_s`` is the part that has already passed while the request was at the node. ``ttl_s`` is the part that
+    remains.
     """
 
     ttl_s: float
@@ -41,11 +44,12 @@ class Promise(NamedTuple):
 
 
 def promise(left_ms: int, *, arrived_at: float, submitted_at: float, now: float) -> Promise:
-    """Return how long a reply may guarantee a lock that expires in ``left_ms`` on the state's clock.
+    """Compute for how long a reply may guarantee a lock that expires in ``left_ms`` on the replicated state's clock.
 
-    ``arrived_at`` is when the request arrived, and ``submitted_at`` when it submitted its last entry. The state must
-    include an entry that was proposed then or later. These times and ``now`` are monotonic. Both results are rounded
-    down to milliseconds, because the caller relies on their sum.
+    ``arrived_at`` is when the request arrived, and ``submitted_at`` is when its last log entry was submitted. Both are
+    monotonic times, like ``now``. ``left_ms`` must be read from a state that includes an entry proposed at
+    ``submitted_at`` or later. Both returned durations are rounded down to milliseconds, because the client relies on
+    their sum.
     """
     held_ms = int((submitted_at - arrived_at) * 1000) + left_ms - 1  # The entry's own time was rounded down too.
     waited_ms = min(int((now - arrived_at) * 1000), held_ms)
@@ -53,10 +57,10 @@ def promise(left_ms: int, *, arrived_at: float, submitted_at: float, now: float)
 
 
 class LedTime:
-    """A monotonic clock that runs only while this node knows that its group has a leader with a majority.
+    """A monotonic clock that runs only while this node knows that its Raft group has a leader with a majority.
 
-    It never runs faster than the monotonic time ``now`` that it is given, and no election sets it back. So a key
-    expires even if leaders keep changing.
+    It never runs faster than the monotonic time ``now`` that is passed in. An election does not set it back, so keys
+    still expire even if the leader keeps changing.
     """
 
     __slots__ = ("_lost_s", "_until")
@@ -68,9 +72,10 @@ class LedTime:
         """The monotonic time at which this clock stops, unless ``run_until`` is called again."""
 
     def run_until(self, until: float, now: float) -> None:
-        """Let the clock run from ``now`` to ``until``.
+        """Let the clock run until the monotonic time ``until``, at which it stops unless this is called again.
 
-        If the previous ``until`` has passed, the clock has stood still since then, and does not make up that time.
+        If the previous ``until`` has already passed, the clock has been stopped since then. It resumes without catching
+        up on that time.
         """
         self._lost_s += max(0.0, now - self._until)
         self._until = max(until, now)
@@ -80,10 +85,10 @@ class LedTime:
 
 
 class LogClock:
-    """One node's estimate of the log's time.
+    """One node's estimate of the *log's time*, which is the timestamp that a leader writes into each log entry.
 
-    In all methods ``state_ms`` is the state's clock. ``now`` is in seconds, and comes from a clock that never goes
-    back: from ``LedTime`` where the result is written into entries.
+    In all methods, ``state_ms`` is the greatest timestamp of any applied entry. ``now`` is in seconds, and must come
+    from a clock that never goes back. If the result will be written into an entry, that clock must be ``LedTime``.
     """
 
     __slots__ = ("_ahead_ms", "_index")
@@ -91,13 +96,16 @@ class LogClock:
     def __init__(self) -> None:
         self._index = 0
         self._ahead_ms: int | None = None
-        """How far the log's time is ahead of ``now``. None until this clock is set."""
+        """The offset that is added to ``now``, in milliseconds, to get a log entry's timestamp. None until
+        first set.
+        """
 
     def follow(self, index: int, state_ms: int, now: float, *, leads: bool) -> None:
-        """Synchronize with the state's clock. Call once per turn (a pass of the node's Raft work).
+        """Synchronize this clock with ``state_ms``, the newest applied timestamp. Call once per Raft loop iteration.
 
-        ``index`` is that of the last applied batch. A new batch sets this clock, unless this node leads. A leader's own
-        batch got its timestamp a moment before it was applied, so setting the clock would lose that moment each time.
+        ``index`` is the log index of the last applied batch. On a follower, each newly applied batch sets this clock.
+        On the leader it does not: the leader's batch was timestamped shortly before it was applied, so setting the
+        clock would lose that interval every time.
         """
         if index != self._index:
             self._index = index
@@ -105,7 +113,7 @@ class LogClock:
                 self.set(state_ms, now)
 
     def set(self, time_ms: int, now: float) -> None:
-        """Continue from ``time_ms``, the time of an entry that was proposed before ``now``."""
+        """Set this clock to ``time_ms``, the timestamp of a log entry that was proposed before ``now``."""
         self._ahead_ms = time_ms - int(now * 1000)
 
     @property
@@ -125,15 +133,15 @@ class LogClock:
 
 
 class MarkClock:
-    """Gives out the *marks* in one node's replies.
+    """Generates the *marks* that one node sends to clients in its replies.
 
-    A mark is a timestamp that a client attaches to all attempts of its next call. A group that has forgotten old
-    idempotency ids remembers the greatest mark among them, which is its *floor*. It refuses an unknown id with a mark
-    at or below the floor, because that write may have run already (see ``idempotency``).
+    A mark is a timestamp that a client attaches to all attempts of its next call. When a Raft group forgets old
+    idempotency ids, it remembers the greatest mark among them, called its *floor*. The group refuses an unknown id
+    whose mark is at or below the floor, because that write may have run already (see ``idempotency``).
 
-    So a new mark must be above the floors of all of this node's groups. It is the log's time, raised to the newest mark
-    that a group has recorded and above every floor. New calls are thus accepted even if the groups' clocks differ, or a
-    client has made up a mark.
+    So a new mark must be above the floors of all groups on this node. It starts from the current log timestamp. It is
+    then raised to at least the newest mark that any group has recorded, and above every floor. So new calls are
+    accepted even if the groups' clocks differ, or if a client has sent an invented mark.
     """
 
     __slots__ = ("_clock",)
@@ -142,9 +150,10 @@ class MarkClock:
         self._clock = LogClock()
 
     def mark(self, least: int, floor: int, now: float) -> int:
-        """Return a mark that is above ``floor``, and never less than the previous mark.
+        """Return a timestamp (*mark*) for a client's next call. It is above ``floor``, and not below the previous mark.
 
-        ``least`` is the log's time, or the newest recorded mark if that is greater.
+        ``least`` is the minimum to start from: the current log timestamp, or the newest recorded mark if that is
+        greater.
         """
         above_floor = (floor // MARK_STEP_MS + 1) * MARK_STEP_MS
         time_ms = self._clock.time_ms(max(least, above_floor), now)

@@ -1,9 +1,9 @@
 """Reads one page of a scan: consecutive keys with their values, all from one state.
 
-A page is limited in keys, in bytes and in the index items that are examined, so that it holds up the node no longer
-than a large batch does. The sorted index of keys (``key_order``) may still list expired and removed keys, so its items
-are called *names*, and only some of them yield a row. So a page may have few keys or none, and still say where the next
-page begins.
+A page has limits on its keys, its bytes and the index items examined, so that reading it blocks the node no longer than
+a large batch does. The sorted key index (``key_order``) may still list expired and removed keys. Its items are
+therefore called *names*, and only some names have a row. So a page may have few keys or none, and still give the
+position at which the next page begins.
 """
 
 from __future__ import annotations
@@ -28,24 +28,31 @@ PAGE_KEYS_MAX: Final = 1000
 """The most keys in a page. Reading and answering this many takes some 2 ms, as long as applying the largest entry."""
 
 PAGE_BYTES_MAX = 1024 * 1024
-"""The size limit of a page's values together, equal to that of a single value. The first row is always served, however
-large.
+"""The maximum total size of the values in one page of a scan, which equals the default size limit of a single value.
+
+The first row of a page is always returned, even if it is larger.
 """
 
 PAGE_NAMES_MAX = 10_000
-"""The most names examined for one page, whether they have a row or not. That takes some 3 ms."""
+"""The maximum number of key index items examined for one page of a scan, including expired and removed keys.
+
+Examining this many takes about 3 ms.
+"""
 
 PAGE_SORTED_NAMES_MAX: Final = 100_000
-"""A page of folders ends once this many names had to be sorted for it, which takes some 20 ms. Each folder may lie in
-another chunk of the index, and a chunk is sorted when it is first read.
+"""The maximum number of keys that are sorted for one page of a scan that lists folders. That takes about 20 ms.
+
+The limit is needed because each folder may lie in a different chunk of the key index, and a chunk is sorted when it is
+first read.
 """
 
 FOLDER: Final = Row("", 0)
 
 SLICE_NAMES = 256
 SLICE_NAMES_MIN: Final = 32
-"""Names are fetched from the index in slices of ``SLICE_NAMES_MIN`` to ``SLICE_NAMES``. A short page fetches only about
-as many as it needs, since each may be a cache miss.
+"""The minimum number of keys that a scan fetches from the key index at a time. ``SLICE_NAMES`` is the maximum.
+
+A short page fetches only about as many keys as it needs, because each one may cause a CPU cache miss.
 """
 
 
@@ -96,9 +103,10 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
 
 
 def read_stored_page(query: Query, rows: Rows, clock_ms: int) -> StoredPage | None:
-    """Read the usual page without decoding it: one whose values all fit, and in which each name yields a row.
+    """The fast path of ``read_page``: read a page of a scan without decoding its rows.
 
-    Returns None for any other page, and else what ``read_page`` would find.
+    It handles only the common case, in which all values fit into the page and every key in the index range has a live
+    row. The page then has the same content as that of ``read_page``. In any other case it returns None.
     """
     if query.delimiter or query.limit >= PAGE_NAMES_MAX:
         return None
@@ -116,10 +124,12 @@ def read_stored_page(query: Query, rows: Rows, clock_ms: int) -> StoredPage | No
 def count_keys(
     prefix: str, after: str, rows: Rows, clock_ms: int, view: ReadView | None, visible: bytes
 ) -> tuple[int, str | None]:
-    """Count the keys with ``prefix`` after the key ``after``. Returns a number, and None or where to go on counting.
+    """Count the keys with ``prefix`` that sort after the key ``after``.
 
-    The index gives the whole number at once. Only while slots move, or a great many keys have just expired, does each
-    key have to be examined, a page at a time. Later pages need a ``view`` of the first one's state.
+    Returns the count, and the key after which to continue counting, or None if the count is complete. Normally the key
+    index gives the complete count at once. But while slots move between Raft groups, or when very many keys have just
+    expired, each key has to be examined, one page per call. The later calls then need a ``view`` of the state that the
+    first call saw.
     """
     count = None if visible or view is not None else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
     if count is not None:
@@ -138,10 +148,10 @@ def _first(prefix: str, after: str) -> str:
 
 
 def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> bool:
-    """Whether the row belongs on the page: it has not expired, and no deleted prefix hides it.
+    """Return whether a scan may show this row: it has not expired, and its prefix has not been deleted.
 
-    Hidden rows are not in the current index, so only a view needs the second check. A view's names include the hidden
-    keys, since the view may be older than their deletion.
+    Keys of deleted prefixes are not in the current key index, so the second check is needed only when reading through a
+    ``view``. A view also lists those keys, because it may have been opened before their deletion.
     """
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False
@@ -149,7 +159,10 @@ def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> boo
 
 
 def _names(query: Query, after: str, rows: Rows, view: ReadView | None) -> Iterator[str]:
-    """The query's names after the key ``after`` or, if that is a folder, after all its keys."""
+    """Yield the key index's items that match the query and sort after ``after``.
+
+    If ``after`` is a folder, all keys in that folder are skipped.
+    """
     first = end_of(after) if after == _folder_of(after, query) else _first(query.prefix, after)
     if first is None:
         return iter(())

@@ -1,7 +1,8 @@
-"""The properties of each kind of command, one row for each ``Op``.
+"""A table of the properties of each kind of command, with one row for each ``Op``.
 
-Batching, routing, the quota and the feature level all classify commands, and all of them use this table. No field has a
-default and nothing follows from an op's number, so a new op cannot be used until all its properties are filled in.
+Batching, routing, the quota and the feature level check all use this table to classify commands. No field has a
+default, and no property is derived from an op's number. So a new op cannot be used until all its properties are filled
+in.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ class Subject(Enum):
 
     KEY = auto()
     TRANSACTION = auto()
-    """The keys named by the transaction in the command's value."""
+    """The command acts on the keys of the transaction that is encoded in its value."""
     PREFIX = auto()
     LOCK = auto()
     STEP = auto()
-    """The group's part in a two-phase commit or a move of slots."""
+    """The command is a step of a two-phase commit, or of a move of slots between Raft groups."""
     TIME = auto()
 
 
@@ -34,8 +35,9 @@ class Space(Enum):
     NEUTRAL = auto()
     """The command is accepted when memory is full, and refused when the disk is."""
     FREES = auto()
-    """The command is accepted when memory is full, and may use the disk's reserve (``dkv.raft.storage.space``). Either
-    it frees room, or a lock's holder would lose the lock without it.
+    """The command is accepted when memory is full, and may use the reserved disk space (``dkv.raft.storage.space``).
+
+    This is for commands that free space, and for commands without which a lock holder would lose its lock.
     """
 
 
@@ -47,10 +49,14 @@ class Properties(NamedTuple):
     """The lowest feature level at which the command may be proposed (``features``)."""
     space: Space
     revises_key: bool
-    """The command gives ``Command.key`` a new revision, so no other request of its entry may write that key."""
+    """Whether the command gives ``Command.key`` a new revision.
+
+    If so, no other request in the same log entry may write that key.
+    """
     is_urgent: bool
-    """The command is exempt from pacing (``dkv.raft.pacing``), since other requests may be waiting for its keys or its
-    lock.
+    """Whether the command is exempt from write throttling (``dkv.raft.pacing``).
+
+    Such commands are not delayed because other requests may be waiting for their keys or their lock.
     """
 
 
@@ -84,13 +90,16 @@ def _ops(has: Callable[[Properties], bool]) -> frozenset[Op]:
 KEYED: Final = _ops(lambda row: row.subject is Subject.KEY)
 ON_LOCKS: Final = _ops(lambda row: row.subject is Subject.LOCK)
 UNROUTED: Final = _ops(lambda row: row.subject in (Subject.LOCK, Subject.STEP))
-"""The ops that are not routed by the slot of a key."""
+"""The ops whose Raft group is not chosen by hashing a key: lock commands and internal sharding steps."""
 REVISING: Final = _ops(lambda row: row.revises_key)
 URGENT: Final = _ops(lambda row: row.is_urgent)
 GROWING: Final = _ops(lambda row: row.space is Space.TAKES)
 FREEING: Final = _ops(lambda row: row.space is Space.FREES)
 
 SETS: Final = frozenset({Op.SET, Op.SET_KEEPING_TTL})
-"""The ops that store ``Command.value``, and answer with it."""
+"""The ops that store ``Command.value`` under a key, and whose reply to the client repeats that value."""
 IN_TRANSACTIONS: Final = SETS | {Op.DELETE, Op.GET, Op.RENEW}
-"""The ops that a transaction may have. The state machine refuses none of them, so a branch never stops half way."""
+"""The ops that are allowed inside a transaction.
+
+None of them can fail when it is applied, so a transaction's branch never stops halfway.
+"""

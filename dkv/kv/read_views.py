@@ -1,12 +1,12 @@
-"""Read views, which keep the state of one moment readable while writes go on.
+"""Read views, which keep the state as of one moment readable while writes continue.
 
-A scan with ``snapshot`` reads all its pages through one view. Nothing is copied when a view is opened. While it is
-open, the first change of a key notes the key's old record (its encoded row), or that it had none. A reader looks in
-these notes first, and then in the tables. Several views can be open at once, each with its own moment. Checkpoints do
-not depend on them.
+A scan with ``snapshot`` reads all its pages through one view. Nothing is copied when a view is opened. While the view
+is open, the first change of each key adds a *note* to the view. The note holds the key's old record (its encoded row),
+or says that the key did not exist. A reader looks in these notes first, and then in the current rows. Several views can
+be open at once, each for a different moment. Checkpoints do not use views.
 
-Invariant: a view either shows exactly the state of its moment or says that it is lost. It never shows only a part of
-that state.
+Invariant: a view either shows exactly the state as of its opening, or is marked as unusable (``is_lost``). It never
+shows only a part of that state.
 """
 
 from __future__ import annotations
@@ -17,24 +17,25 @@ from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""The limit on the memory of one view's notes. At 18,000 changes per second of 100 bytes each it is reached after 15
-seconds, in which two million keys can be read.
+"""The maximum memory that one read view may use for the old values of keys that changed after it was opened.
+
+At 18,000 changes per second of 100 bytes each, the limit is reached after 15 seconds. A scan can read two million keys
+in that time.
 """
 
 NOTE_BYTES = 120
-"""The memory that a note takes besides the record that it keeps alive: its key, its place in a dict, and its place in
-the sorted index.
-"""
+"""The memory overhead of one old row that a read view saves: its key, its dict slot and its sorted index item."""
 
 RELEASE_STEP = 2000
-"""The number of notes that ``release`` drops in one step, which takes some 0.2 ms."""
+"""The number of saved old rows that ``ReadView.release`` frees in one step, which takes about 0.2 ms."""
 
 
 class ReadView:
-    """The old records of the keys that have changed since the view was opened.
+    """A point-in-time view of the state. It stores the old rows of the keys that changed after it was opened.
 
-    ``clock_ms``, ``deletions`` and ``visible`` are the state's clock, the pending deletions and ``Shard.visible`` at
-    that moment. They decide which rows were expired or hidden then. ``older`` are the views that are open already.
+    ``clock_ms``, ``deletions`` and ``visible`` are the state's clock, the pending prefix deletions and
+    ``Shard.visible`` at the time of opening. They determine which rows were expired or hidden at that time. ``older``
+    lists the views that were already open.
     """
 
     __slots__ = (
@@ -56,18 +57,21 @@ class ReadView:
         self.clock_ms = clock_ms
         self._deletions = deletions
         self.is_lost = False
-        """Whether the view is unusable: its notes exceeded the limit, or its state was replaced."""
+        """Whether the view is unusable, because its saved rows exceeded the memory limit or the whole state was
+        replaced.
+        """
         self.size_bytes = 0
         self._records_bytes = 0
         self._older_bytes: dict[ReadView, int] = {view: view._records_bytes for view in older}
         self._notes: dict[str, bytes | None] = {}
         self._names = KeyOrder()
-        """The sorted index of the changed keys that had a record. The view needs it because the state's own index
-        forgets removed keys.
+        """A sorted index of the keys that existed when the view was opened and have changed since.
+
+        The view needs its own index because removed keys disappear from the state's index.
         """
 
     def note(self, key: str, record: bytes | None) -> None:
-        """Note the record that ``key`` had before a change. Only the key's first change counts."""
+        """Save the encoded row that ``key`` had before a change, or None if it had none. Later changes are ignored."""
         if key in self._notes or self.is_lost:
             return
         self._notes[key] = record
@@ -81,26 +85,33 @@ class ReadView:
             self.is_lost = True
 
     def shared_bytes(self, older: ReadView) -> int:
-        """The size of the records that both views keep: all that ``older`` has noted since this one was opened."""
+        """Return the size of the old rows that both this view and the view ``older`` keep in memory.
+
+        These are all rows that ``older`` has saved since this view was opened.
+        """
         return older._records_bytes - self._older_bytes[older]
 
     def _noted(self, keys: list[str]) -> list[str]:
         return [key for key in keys if key in self._notes]
 
     def record(self, key: str, present: bytes | None) -> bytes | None:
-        """The key's record at the view's moment, given the ``present`` one in the tables."""
+        """Return the encoded row that ``key`` had when the view was opened. ``present`` is the key's current row."""
         return self._notes.get(key, present)
 
     def hides(self, key: str, revision: int) -> bool:
-        """Whether the row's prefix had already been deleted at the view's moment."""
+        """Return whether a prefix deletion had already made this row invisible when the view was opened."""
         return find(self._deletions, key, revision) is not None
 
     def names(self, first: str, end: str | None, size: int) -> Iterator[list[str]]:
-        """The keys that had a record and have changed since, in the manner of ``KeyOrder.slices``."""
+        """Yield the keys that existed when the view was opened and have changed since.
+
+        The range is from ``first`` up to but excluding ``end``. The keys come in sorted lists of up to ``size``, as
+        from ``KeyOrder.slices``.
+        """
         return self._names.slices(first, end, size)
 
     def release(self) -> Iterator[None]:
-        """Drop the notes in steps. Dropping all at once would stall the event loop."""
+        """Free the view's saved rows in small steps, because freeing all at once would stall the event loop."""
         self.is_lost = True
         self._older_bytes = {}
         notes = self._notes

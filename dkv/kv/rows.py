@@ -1,17 +1,17 @@
-"""The in-memory storage of keys and their rows, which a snapshot can read while writes go on.
+"""The in-memory storage of keys and their rows, which a snapshot can read while writes continue.
 
-A row is stored as a *record*: the hash that the row adds to the state's digest (see ``digest``), followed by its
-MessagePack bytes. So a write encodes and hashes once, the hash of the replaced row is at hand, a snapshot is written
-and loaded without decoding, and only readers decode. One bytes object is also smaller than a row's two or three
-objects: 170 bytes instead of 240, for a value of 100 bytes.
+A row is stored as a *record*: one bytes object with the row's hash (its contribution to the state's digest, see
+``digest``), followed by the row in MessagePack. So a write encodes and hashes only once, and the hash of the replaced
+row need not be recomputed. A snapshot is written and loaded without decoding; only reads decode. One bytes object is
+also smaller than the two or three objects of a decoded row: 170 bytes instead of 240, for a value of 100 bytes.
 
-While a snapshot runs, the tables are left unchanged. Changes go into an overlay dict, which lookups check first, and
-are merged into the tables afterwards, a few with each entry. So a write during a snapshot costs no more than any other,
-and never waits. The few system keys have a table of their own, which is copied for a snapshot.
+While a snapshot runs, the tables are left unchanged. Changes go into an overlay dict, which lookups check first.
+Afterwards each log entry merges a few of them into the tables. So a write during a snapshot costs no more than any
+other write, and never waits. The few system keys have their own table, which is copied for a snapshot.
 
-Keys are spread over many tables by their hash, because a single dict of a million rows would stall the node when it
-grows. That hash may differ from process to process, since nothing outside depends on which table holds a key. Dicts
-that hold only text and bytes are invisible to the cyclic garbage collector, so a million rows cost it nothing.
+Keys are spread over many tables by their hash, because resizing a single dict of a million rows would stall the node.
+That hash may differ between processes, since no other code depends on which table holds a key. Python's cyclic garbage
+collector does not track dicts that hold only text and bytes, so a million rows add no collection time.
 """
 
 from __future__ import annotations
@@ -50,9 +50,10 @@ in the CPU's cache.
 """
 
 MERGE_STEP = 256
-"""Each log entry merges this many changes from the overlay into the tables, plus one for each of its commands. That
-takes some 0.2 ms. Checkpoints are many thousand entries or many megabytes of commands apart, so the overlay is nearly
-always empty before the next one.
+"""How many writes made during a snapshot each later log entry merges from the overlay into the main tables.
+
+The entry merges one more for each of its commands. That takes about 0.2 ms. Checkpoints are many thousand entries or
+many megabytes of commands apart, so the overlay is nearly always empty before the next checkpoint.
 """
 
 
@@ -61,24 +62,29 @@ _decode: Final = msgspec.msgpack.Decoder(Row).decode
 _decode_dates = msgspec.msgpack.Decoder(Dates).decode
 
 Record = bytes
-"""A row's ``hash_row``, followed by the row as a MessagePack array: value, revision, the time of expiry if there is
-one, and the revision of the key's creation if that was earlier.
+"""The stored form of a row: its hash (``hash_row``), followed by the row as a MessagePack array.
+
+The array holds the value and the revision. It also holds the expiry time if there is one, and the revision at which the
+key was created if that differs from the row's revision.
 """
 
 # The array's header, at offset ``DIGEST_BYTES`` of a record, tells whether the row expires. An expiring row with four
 # elements is therefore written with the longer header that MessagePack also allows.
 _PLAIN: Final = 0x92
 _AGED: Final = 0x94
-"""The headers of rows that never expire. A *plain* row has two elements. An *aged* row has four, the last of which is
-the revision of the key's creation.
+"""The MessagePack header of an encoded row that never expires and also stores its key's creation revision.
+
+Such a row is an array of four elements, with the creation revision last. ``_PLAIN`` above is the header of a row that
+never expires and has only two elements, the value and the revision.
 """
 _EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
 _NO_EXPIRY_HEADERS: Final = (b"\x92", _AGED_HEADER)
 _AGE_BYTES: Final = 10
-"""The length of an aged row's last two elements: a 0 for "never expires", and the creation revision as a type byte and
-eight bytes. A set copies these bytes from the old row unchanged, because decoding them would be a tenth of the cost of
-a set in a batch.
+"""The length of the last two elements of an encoded row that has a creation revision and never expires.
+
+They are a 0 for "never expires", and the creation revision as a type byte plus eight bytes. A set copies these bytes
+unchanged from the old row, because decoding them would cost a tenth of the time of a set in a batch.
 """
 
 _hash_of = itemgetter(slice(DIGEST_BYTES))
@@ -115,7 +121,7 @@ def _expires_ms(record: Record) -> int:
 
 
 def _encoded(value: Value | msgspec.Raw, revision: int, expires_ms: int, created: int) -> bytes:
-    """Encode a row as MessagePack. A ``created`` of 0 means that this entry created the key."""
+    """Encode a row as MessagePack. ``created`` is the key's creation revision, or 0 if that equals ``revision``."""
     if not created:
         return _encode((value, revision, expires_ms) if expires_ms else (value, revision))
     data = _encode((value, revision, expires_ms))[1:] + b"\xcf" + created.to_bytes(8, "big")
@@ -155,14 +161,16 @@ class Rows:
         self._system_rows: Mapping[str, Row] | None = None
         """A cache of the decoded system rows, until one of them changes."""
         self._overlay: dict[str, Record | None] = {}
-        """The overlay: changes that are not in the tables yet. None means that the key was removed."""
+        """The writes made during a snapshot that are not merged into the main tables yet. None marks a removed key."""
         self._shared = False
         """Whether a running snapshot reads the tables."""
         self.count = 0
         self.expiries = Expiries()
         self.history = History()
         self.order = KeyOrder()
-        """The sorted index of the users' keys, without those that a deleted prefix hides."""
+        """The sorted index of the users' keys. It omits keys whose prefix was deleted but whose rows are
+        still stored.
+        """
         self.deletions: list[Deletion] = []
         """The deleted prefixes whose rows are not all removed yet, oldest first."""
         self.views: list[ReadView] = []
@@ -171,7 +179,10 @@ class Rows:
         self._digest = 0
         self._added_hashes: list[bytes] = []
         self._removed_hashes: list[bytes] = []
-        """The hashes of added and of replaced rows that are not in ``_digest`` yet."""
+        """The hashes of replaced rows that have not been subtracted from ``_digest`` yet.
+
+        ``_added_hashes`` likewise holds the hashes of new rows that have not been added yet.
+        """
         self.size_bytes = 0
         self.keeps_created = False
         """Whether rows record when their key was created, which they do from feature level 2 on."""
@@ -187,7 +198,7 @@ class Rows:
         self._removed_hashes = []
 
     def settle(self) -> None:
-        """Do the deferred work on digest and order. Called after each entry."""
+        """Do the deferred updates of the state's digest and of the sorted key index. Called after each log entry."""
         if len(self._added_hashes) >= UNCOUNTED_MAX:
             self._count_hashes()
         self.order.settle(self.with_rows)
@@ -293,8 +304,10 @@ class Rows:
             self.views = [view for view in self.views if not view.is_lost]
 
     def _store(self, key: str, record: Record) -> None:
-        """Store a record in the right place: the system table, the overlay during a snapshot, or else the key's
-        table.
+        """Store an encoded row.
+
+        A system key goes into the system table. A user's key goes into the overlay while a snapshot is running, and
+        otherwise into its main table.
         """
         if key < "\x01":
             self._system[key] = record
@@ -306,8 +319,10 @@ class Rows:
             self._tables[hash(key) % TABLES][key] = record
 
     def _prepare_to_replace(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
-        """Drop the expiry of a row that is about to be replaced. Return whether the row was still alive, and the
-        ``created`` revision for the new row.
+        """Prepare to overwrite the row ``old``: remove it from the expiry index, and return two values.
+
+        The first says whether the old row had not expired yet. The second is the ``created`` revision to store in the
+        new row.
         """
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
@@ -345,7 +360,9 @@ class Rows:
             self.expire(keys)
 
     def expire(self, keys: list[str]) -> None:
-        """Remove expired rows whose keys were already taken from ``expiries``."""
+        """Remove the rows of these expired keys. The caller has already removed the keys from the index
+        ``expiries``.
+        """
         self.history.expire([key for key in keys if self._remove_from_order(key, self._delete_expired(key))])
 
     def _delete_expired(self, key: str) -> Record:
@@ -354,15 +371,19 @@ class Rows:
         return record
 
     def _delete_with_expiry(self, key: str) -> Record:
-        """Remove a row and its expiry, and return its record. The order and the history are left to the caller."""
+        """Remove a row and its item in the expiry index, and return the encoded row.
+
+        The caller must update the sorted key index and the change history.
+        """
         record = self._delete(key)
         if (expires_ms := _expires_ms(record)) != 0:
             self.expiries.discard(key, expires_ms)
         return record
 
     def _remove_from_order(self, key: str, record: Record) -> bool:
-        """Take a key whose row was removed out of its sorted index, and return whether the key was visible to
-        readers.
+        """Remove a key from the sorted index that lists it, after its row was removed.
+
+        Returns whether the key was visible to readers, that is, neither a system key nor covered by a prefix deletion.
         """
         if key < "\x01":
             return False
@@ -373,7 +394,7 @@ class Rows:
     # Rows that move between Raft groups. These changes are not added to the history, so watchers do not see them.
 
     def adopt(self, key: str, row: Row) -> None:
-        """Store a user's row that arrives from another group, with its revisions."""
+        """Store a user's row that was moved here from another Raft group, keeping its original revisions."""
         if self._find(key) is None:
             self.order.fresh.append(key)
             self._notify_views(key, None)
@@ -394,7 +415,9 @@ class Rows:
             self._remove_from_order(key, self._delete_with_expiry(key))
 
     def postpone_expiry(self, key: str, expires_ms: int) -> None:
-        """Postpone the expiry of a row whose key was already taken from ``expiries``."""
+        """Give an expired row a later expiry time. The caller has already removed its key from the index
+        ``expiries``.
+        """
         record = self._find(key)
         assert record is not None, f"the calendar of expiries named {key!r}, which has no row"
         self.expiries.add(key, _expires_ms(record))
@@ -405,8 +428,8 @@ class Rows:
     def delete_prefix(self, prefix: str, index: int, clock_ms: int, count_max: int) -> int:
         """Delete all keys with this prefix, and return how many of them had not expired.
 
-        ``index`` is that of the entry. With up to ``count_max`` keys the rows are removed at once, and otherwise only
-        hidden.
+        ``index`` is the log index of the deletion. If there are at most ``count_max`` keys, their rows are removed at
+        once. Otherwise the keys only become invisible now, and ``clear`` removes their rows later.
         """
         due = [key for key in self.expiries.due(clock_ms, EXPIRED_KEYS_MAX) if key.startswith(prefix)]
         expired = sum(self._is_expired(key, clock_ms) for key in due)
@@ -422,9 +445,10 @@ class Rows:
         return count - expired
 
     def count_between(self, first: str, end: str | None, clock_ms: int) -> int | None:
-        """The number of visible keys from ``first`` up to but excluding ``end``.
+        """Return the number of visible keys from ``first`` up to but excluding ``end``.
 
-        None if more than ``EXPIRED_KEYS_MAX`` expired rows wait to be swept, since each would have to be examined.
+        Returns None if more than ``EXPIRED_KEYS_MAX`` rows have expired but are still stored, because each of those
+        would have to be examined.
         """
         due = self.expiries.due(clock_ms, EXPIRED_KEYS_MAX)
         next_ms = self.expiries.next_ms()
@@ -436,7 +460,9 @@ class Rows:
         return self.order.count(first, end, self.with_rows) - len(expired)
 
     def clear(self, count_max: int) -> None:
-        """Remove up to ``count_max`` hidden rows: the oldest deletion first, and in key order."""
+        """Remove up to ``count_max`` of the rows that remain from deleted prefixes: oldest deletion first, in key
+        order.
+        """
         while self.deletions and count_max:
             deletion = self.deletions[0]
             for key in deletion.order.take(count_max, partial(self._all_hidden_by, deletion)):
@@ -446,7 +472,7 @@ class Rows:
                 self.deletions.pop(0)
 
     def remove_if_hidden(self, key: str) -> None:
-        """Remove the key's row if a deleted prefix hides it. Called before the key is written."""
+        """Remove the key's row if it is left over from a prefix deletion. Called before the key is written."""
         record = self._find(key)
         if record is not None and self._hidden_by(key, record) is not None:
             self._remove_from_order(key, self._delete_with_expiry(key))
@@ -459,7 +485,7 @@ class Rows:
         return [key for key, record in records if record is not None and self._hidden_by(key, record) is deletion]
 
     def _is_expired(self, key: str, clock_ms: int) -> bool:
-        """Whether the key has a row that has expired and is not hidden."""
+        """Return whether the key has a stored row that has expired and is not covered by a prefix deletion."""
         record = self._find(key)
         return record is not None and _expires_ms(record) <= clock_ms and self._hidden_by(key, record) is None
 
@@ -483,11 +509,11 @@ class Rows:
         return record
 
     def restore(self, records: Table) -> None:
-        """Add records from a checkpoint. None of the keys may be present yet; a duplicate shows in the digest.
+        """Add encoded rows from a checkpoint. None of the keys may exist yet; a duplicate causes a digest mismatch.
 
-        The records' hashes are trusted: ``share`` checked them, and the checkpoint has checksums of its own. Hashing
-        them again would make a node's startup 50 % slower. Raises ``commands.UNREADABLE`` for a malformed record of an
-        expiring row.
+        The stored hashes are trusted, because ``share`` verified them when the checkpoint was written, and the
+        checkpoint has its own checksums. Hashing the rows again would make a node's startup 50 % slower. Raises
+        ``commands.UNREADABLE`` if a row with an expiry time is malformed.
         """
         tables = self._tables
         fresh = self.order.fresh
@@ -509,9 +535,9 @@ class Rows:
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
     def _assign_hidden_keys(self, records: Table, first: int) -> None:
-        """Move newly restored keys that are hidden into the order of their deletion.
+        """Move restored keys that belong to a pending prefix deletion from the main key index to that deletion's index.
 
-        The new keys are ``order.fresh[first:]``.
+        Only the keys just restored from a checkpoint are examined, which are ``order.fresh[first:]``.
         """
         new = self.order.fresh[first:]
         del self.order.fresh[first:]
@@ -538,14 +564,15 @@ class Rows:
                 yield key, changed
 
     def current(self, key: str) -> Record | None:
-        """The key's record in the tables, ignoring the overlay. During a snapshot this is the snapshot's record."""
+        """Return the key's encoded row as a running snapshot sees it, ignoring the newer writes in the overlay."""
         return self._tables[hash(key) % TABLES].get(key)
 
     def share(self, step: int) -> Iterator[Table]:
-        """Begin a snapshot: return all records as of this call, up to ``step`` at a time, while writes go on.
+        """Begin a snapshot: return all encoded rows as of this call, in dicts of up to ``step`` rows.
 
-        The caller must call ``unshare`` at the end. Raises ``AssertionError`` for a row that does not match its hash,
-        since the hashes are not checked again when a checkpoint is loaded.
+        Writes may continue while the iterator is consumed. The caller must call ``unshare`` at the end. Each row's hash
+        is verified here, because it is not checked again when the checkpoint is loaded. A mismatch raises
+        ``AssertionError``.
         """
         self.merge(len(self._overlay))
         self._shared = True
@@ -557,7 +584,7 @@ class Rows:
 
     @property
     def is_merged(self) -> bool:
-        """Whether the overlay is empty."""
+        """Whether all writes made during a snapshot have been merged from the overlay into the main tables."""
         return not self._overlay
 
     def merge(self, count_max: int) -> None:
@@ -575,8 +602,8 @@ class Rows:
             self._overlay = {}  # An emptied dict keeps the memory of its largest size.
 
     def retire(self, step: int) -> Iterator[None]:
-        """Drop everything, yielding after each ``step`` rows. Tables that a snapshot is reading are left to the
-        snapshot.
+        """Free all rows, yielding after each ``step`` rows. Tables that a running snapshot still reads are
+        not emptied.
         """
         tables: list[Table | dict[str, Record | None]] = [self._system, self._overlay]
         if not self._shared:

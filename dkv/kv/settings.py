@@ -11,8 +11,9 @@ VALUE_BYTES_MAX_KEY: Final = SYSTEM_PREFIX + "value-bytes-max"
 
 
 def value_bytes_max(system: Mapping[str, Row]) -> int:
-    """Read the limit for a value's size from the system rows. The limit is never lowered, so that every stored value
-    can be set again.
+    """Return the cluster's size limit for values, as stored in dkv's internal keys (``system``).
+
+    The limit is never lowered, so that every stored value can always be written again.
     """
     row = system.get(VALUE_BYTES_MAX_KEY)
     return VALUE_BYTES_MAX if row is None else int(row.value)

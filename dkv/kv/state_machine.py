@@ -61,20 +61,22 @@ SWEEP_ROWS_MAX = 1000
 """The most expired rows that one entry removes, which takes two to three milliseconds."""
 
 PREPARE_STEP = 2000
-"""The number of changes that one call of ``prepare`` merges, which takes some two milliseconds."""
+"""The number of writes made during a snapshot that one ``prepare`` call merges into the main tables, in about 2 ms."""
 
 RETIRE_STEP: Final = 2000
 """The number of rows or ids that ``retire`` drops in one step, which takes well under a millisecond."""
 
 DIGEST_INTERVAL_ENTRIES: Final = 256
 DIGESTS_KEPT: Final = 16
-"""A replica keeps its digest at every ``DIGEST_INTERVAL_ENTRIES``-th entry, and keeps the last ``DIGESTS_KEPT`` of
-these. Busy replicas are rarely at the same entry, so they compare these digests instead. They have one in common as
-long as they are at most some seconds apart.
+"""How many past digests (hashes of the state) a replica keeps for comparison with other replicas.
+
+A digest is saved after every ``DIGEST_INTERVAL_ENTRIES`` log entries. Busy replicas are rarely at the same log index,
+so they compare these saved digests instead of their current ones. Two replicas have a saved index in common as long as
+they are at most a few seconds apart.
 """
 
 _fields: Final[Callable[[Command], tuple[object, str, Value, int, int, Any]]] = astuple
-"""Gets all fields of a command. In compiled code that costs as much as getting one field of a Struct by name."""
+"""Returns all fields of a command as a tuple. In compiled code this is as fast as reading one field by name."""
 _SLOT_BYTES: Final = [bytes((slot,)) for slot in range(SLOTS)]
 _SET: Final = Op.SET
 _GET: Final = Op.GET
@@ -116,8 +118,9 @@ class KeyValue:
         self.applied_index = 0
         """The index of the last entry that ``apply`` saw, 0 for none."""
         self.revision = 0
-        """The revision of that entry's writes: its index, plus an offset once keys have moved here from another
-        group.
+        """The revision given to the writes of the last applied log entry.
+
+        It is the entry's index. Once keys have moved here from another Raft group, an offset is added.
         """
         self.shard: Shard | None = None
         """The group's sharding state. None as long as the cluster is not sharded, or this group is new."""
@@ -206,9 +209,10 @@ class KeyValue:
         return results
 
     def _run_admitted(self, batch: Batch, shard: Shard) -> list[Result]:
-        """Run or refuse each request of the batch as a whole.
+        """Apply a batch in a sharded cluster. Each request in it is either run completely or refused completely.
 
-        A batch without ``lengths`` is from a leader that did not know of the sharding yet, and counts as one request.
+        A batch without ``lengths`` comes from a leader that did not know yet that the cluster is sharded. It is treated
+        as one request.
         """
         commands = batch.commands
         if shard.admits_all(commands):
@@ -329,7 +333,7 @@ class KeyValue:
         return self._set_results[found]
 
     def _update(self, command: Command) -> Result:
-        """Change a key's value, and keep its time to live. The command's own applies only to a key that it makes."""
+        """Change a key's value, and keep its time to live. The command's ``ttl_ms`` is used only if the key is new."""
         row = self.get(command.key)
         revision, found = (0, False) if row is None else (row.revision, True)
         if command.cas not in (ANY_REVISION, revision):
@@ -394,10 +398,10 @@ class KeyValue:
         return 0 if record is None else len(record)
 
     def has_answered(self, command: Command) -> bool:
-        """Whether this command with an idempotency id would be answered without being executed.
+        """Return whether the idempotency table would answer this command, so that it would not be executed.
 
-        That is so if its first attempt is remembered, or if its mark is so old that the attempt may have been
-        forgotten.
+        That happens if the result of an earlier attempt is stored. It also happens if the call's timestamp (*mark*) is
+        so old that such a result may have been forgotten.
         """
         id = command.id
         if isinstance(id, MarkedId) and self._answered.has_expired(id.id, id.mark):
@@ -405,15 +409,21 @@ class KeyValue:
         return self._answered.recall(unmarked(id), fingerprint(command)) is not None
 
     def page(self, query: Query, view: ReadView | None = None) -> Page:
-        """Read a page of the current state or, if ``view`` is given, of that view. The view must not be lost."""
+        """Read one page of a scan from the current state, or from ``view`` if given. ``view.is_lost`` must be false."""
         return read_page(query, self._rows, self.clock_ms, view, self._visible)
 
     def stored_page(self, query: Query) -> StoredPage | None:
-        """See ``pages.read_stored_page``."""
+        """Read one page of a scan without decoding its rows, or return None if this fast path does not apply.
+
+        See ``pages.read_stored_page``.
+        """
         return None if self._visible else read_stored_page(query, self._rows, self.clock_ms)
 
     def count_from(self, prefix: str, after: str, view: ReadView | None = None) -> tuple[int, str | None]:
-        """See ``pages.count_keys``."""
+        """Count the keys with ``prefix`` after the key ``after``. Return the count, and where to continue or None.
+
+        See ``pages.count_keys``.
+        """
         return count_keys(prefix, after, self._rows, self.clock_ms, view, self._visible)
 
     @property
@@ -427,7 +437,9 @@ class KeyValue:
         return view
 
     def close_view(self, view: ReadView) -> Iterator[None]:
-        """Close a read view. The returned iterator drops the view's notes in steps."""
+        """Close a read view. The caller should exhaust the returned iterator, which frees the view's memory
+        in steps.
+        """
         if view in self._rows.views:
             self._rows.views.remove(view)
         return view.release()
@@ -438,7 +450,9 @@ class KeyValue:
         return self._rows.views
 
     def current_history_bytes(self) -> int:
-        """Estimate how much of the history is values that the keys still have."""
+        """Estimate how many bytes of the change history are shared with current rows, as their keys still have those
+        values.
+        """
         return self.history.shared_bytes(lambda key, record: self._rows.record(key) is record)
 
     @property
@@ -479,10 +493,11 @@ class KeyValue:
         return self._rows.history
 
     def next_expiry_ms(self) -> int | None:
-        """Return the time on the state's clock at which an entry is next needed to remove rows or locks, or None.
+        """Return when a log entry is next needed to remove expired rows or locks, on the state's clock, or None if
+        never.
 
-        If no write comes by then, the leader proposes a ``CLOCK`` command. The time is up to 64 ms after the first
-        expiry. It is in the past if the last entry did not remove everything that was due, or if rows of a deleted
+        If no write arrives by then, the leader proposes a ``CLOCK`` command. The time is up to 64 ms after the earliest
+        expiry. It is in the past if the last entry did not remove everything that had expired, or if rows of a deleted
         prefix remain.
         """
         if self._rows.deletions:
@@ -519,19 +534,20 @@ class KeyValue:
     # Snapshots
 
     def prepare(self) -> bool:
-        """Merge some of the writes made during the last snapshot (see ``rows``), and return whether all are merged.
+        """Merge some of the writes made during the last snapshot into the main tables, and return whether all are
+        merged.
 
-        Otherwise ``freeze`` would merge them at once, which took 0.7 s after 400,000 sets during a busy node's
-        checkpoint.
+        This prepares for the next snapshot (see ``rows``). Without it, ``freeze`` would merge all those writes at once.
+        That took 0.7 s on a busy node that had applied 400,000 sets during a checkpoint.
         """
         self._rows.merge(PREPARE_STEP)
         return self._rows.is_merged
 
     def freeze(self) -> Iterator[bytes]:
-        """Return the state as of this call, as blocks. ``apply`` may be called between two blocks.
+        """Take a snapshot: return the state as of this call, as encoded blocks. ``apply`` may be called between blocks.
 
-        Only one such iterator may be open. It ends when it is exhausted, closed or dropped. A block has at most about
-        128 KiB, or one row.
+        Only one snapshot may be open at a time. It ends when the iterator is exhausted, closed or garbage collected. A
+        block holds at most about 128 KiB, or a single row if that is larger.
         """
         assert not self._freezing, "the state is being frozen already: exhaust or close that iterator first"
         rows = self._rows

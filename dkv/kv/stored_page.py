@@ -12,18 +12,20 @@ from dkv.kv.digest import DIGEST_BYTES
 
 _ARRAY = b"\xdd"
 _HASH = bytes((0xC4, DIGEST_BYTES))
-"""MessagePack's headers of a long array, and of as many bytes as a record's hash has."""
+"""The MessagePack header of a binary value with the length of a row's hash.
+
+``_ARRAY`` above is the first byte of a MessagePack array with a 32-bit length.
+"""
 
 _decode_rows = msgspec.msgpack.Decoder(list[Row | bytes]).decode
 _decode_dates = msgspec.msgpack.Decoder(list[Dates | bytes]).decode
 
 
 class StoredPage(msgspec.Struct, frozen=True, gc=False):
-    """Like ``Page``, with a record (see ``rows``) for each key.
+    """Like ``Page``, but with each key's row still in its encoded form (see ``rows``).
 
-    The pages of all waiting scans are read at once. Records never change, so each page can be decoded later, just
-    before its reply is encoded. Its values are then still in the processor's cache, and the next page reuses their
-    memory.
+    The pages of all waiting scans are read at once. Encoded rows are immutable, so each page can be decoded later, just
+    before its reply is encoded. Its values are then still in the CPU cache, and the next page reuses their memory.
     """
 
     keys: list[str]
@@ -34,7 +36,7 @@ class StoredPage(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def rows(self) -> list[tuple[str, Row]]:
-        """The same as ``Page.rows``."""
+        """Decode the page into (key, row) pairs in key order, as in ``Page.rows``."""
         if self.keys_only:
             return [(key, Row("", dates.revision, dates.expires_ms)) for key, dates in self.dates()]
         return list(zip(self.keys, cast("list[Row]", _decode_rows(self._array())[1::2]), strict=True))
@@ -44,6 +46,8 @@ class StoredPage(msgspec.Struct, frozen=True, gc=False):
         return zip(self.keys, cast("list[Dates]", _decode_dates(self._array())[1::2]), strict=True)
 
     def _array(self) -> bytes:
-        """The records as an array in which hashes and rows alternate, so that one call decodes them all."""
+        """Join the stored rows into one MessagePack array of alternating hashes and rows, so that one call
+        decodes all.
+        """
         header = _ARRAY + (2 * len(self.records)).to_bytes(4, "big")
         return _HASH.join([header, *self.records])

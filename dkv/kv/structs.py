@@ -11,17 +11,19 @@ from dkv.kv.commands import Id, Result, Row
 
 BLOCK_BYTES = 128 * 1024
 BLOCK_ITEMS = 500
-"""A checkpoint's block has at most about ``BLOCK_BYTES`` and ``BLOCK_ITEMS``. Rows of 100 bytes then make blocks of 75
-kB, which take 0.3 ms each. A request needs two or three passes of the event loop, so while a checkpoint is written it
-is delayed by two or three blocks.
+"""The approximate maximum number of items in one checkpoint block. ``BLOCK_BYTES`` limits the block's size.
+
+With rows of 100 bytes a block has 75 kB, and takes 0.3 ms to process. A request needs two or three iterations of the
+event loop, so while a checkpoint is being written it is delayed by the time of two or three blocks.
 """
 
 
 class Query(msgspec.Struct, frozen=True, gc=False):
-    """A request for one page: up to ``limit`` keys with this prefix, after the key ``after``.
+    """A request for one page of a scan: up to ``limit`` keys with this prefix, after the key ``after``.
 
-    With ``keys_only`` all values are "". With a ``delimiter``, all keys that have it after the prefix are given as
-    their *folder*: the key up to and including its first such delimiter, with a row at revision 0.
+    With ``keys_only``, all values are returned as "". With a ``delimiter``, keys that contain the delimiter after the
+    prefix are collapsed into *folders*. A folder is the key up to and including the first such delimiter. It is
+    returned with a row whose revision is 0.
     """
 
     prefix: str
@@ -52,10 +54,10 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The packed answers to numbered ids of one ``block`` (see ``id_runs``).
+    """The stored results of several numbered idempotency ids of one ``block``, in packed form (see ``id_runs``).
 
-    The three byte strings have an item for each id: its place in the block, its fingerprint, and the position of its
-    result in ``results``.
+    Each of the three byte strings has one item per id. ``places`` holds the id's position in the block,
+    ``fingerprints`` the hash of its command, and ``outcomes`` the position of its result in ``results``.
     """
 
     block: Id
@@ -66,9 +68,10 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Idempotency ids of the entry at ``index``, stored and forgotten together: either single ``answers`` or a ``run``.
+    """Idempotency ids of the log entry at ``index`` that are stored together and forgotten together.
 
-    ``time_ms`` is the state's clock at that entry. None of the ids came with a greater mark than ``mark``.
+    A group holds either individual ``answers`` or one packed ``run``. ``time_ms`` is the state's clock at that entry.
+    ``mark`` is an upper bound of the call timestamps that came with these ids.
     """
 
     index: int
@@ -85,7 +88,7 @@ class AnswerId(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A ``Group``, read without the fingerprints and results of its single answers."""
+    """A partly decoded ``Group`` of idempotency ids. The fingerprints and results in ``answers`` are skipped."""
 
     index: int
     time_ms: int
@@ -95,11 +98,11 @@ class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9, forbid_unknown_fields=True):
-    """What an idempotency table knows about the ids that it has forgotten.
+    """A checkpoint block that describes which idempotency ids the table has forgotten.
 
-    The block is saved once an id with a mark has been forgotten. ``floor`` is the greatest mark of any forgotten id
-    (see ``idempotency``). ``inherited_ms`` concerns the Raft groups from which keys have moved here: it is the time, on
-    this state's clock, up to which those groups had forgotten ids.
+    The block is saved once an id with a call timestamp (*mark*) has been forgotten. ``floor`` is the greatest mark of
+    any forgotten id (see ``idempotency``). ``inherited_ms`` is set when keys have moved here from other Raft groups. It
+    is the time, on this state's clock, up to which those groups had forgotten ids.
     """
 
     floor: int = 0
@@ -111,13 +114,19 @@ class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9
 
 
 class TransientHorizonBlock(HorizonBlock, frozen=True, tag=10):
-    """The horizon of a table that has forgotten transient ids, the greatest of whose marks is ``transient_floor``."""
+    """A ``HorizonBlock`` for a table that has also forgotten ids that nodes made for forwarded writes.
+
+    ``transient_floor`` is the greatest call timestamp (*mark*) among those ids.
+    """
 
     transient_floor: int = 0
 
 
 class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A piece of a history: the entries after ``after`` up to ``until``, laid out as in a ``history.Segment``."""
+    """A copied piece of a change history: the changes of the log entries after ``after``, up to ``until``.
+
+    The lists have the same layout as in a ``history.Segment``.
+    """
 
     after: int
     until: int
@@ -128,10 +137,11 @@ class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5, forbid_unknown_fields=True):
-    """A checkpoint block with whole entries of the history, from format 4 on. ``End`` does not cover these blocks.
+    """A checkpoint block with the recent changes of some log entries. It exists from checkpoint format 4 on.
 
-    The saved history begins after the entry ``oldest``. ``ends`` has the offset at which each entry's changes end. A
-    record is None if it equals the key's record among the checkpoint's rows, as most do.
+    The counts and the hash in the ``End`` block do not cover these blocks. The saved history begins after the log index
+    ``oldest``. ``ends`` holds the offset at which each entry's changes end. An item of ``records`` is None if it equals
+    the key's row in the same checkpoint, which is the usual case.
     """
 
     oldest: int
@@ -142,4 +152,4 @@ class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5
 
 
 class BadBlocks(Exception):
-    """The blocks are not one whole state as ``KeyValue.freeze`` writes it."""
+    """A snapshot cannot be loaded, because its blocks are not a complete state as written by ``KeyValue.freeze``."""

@@ -31,11 +31,18 @@ from dkv.kv.commands import (
 from dkv.kv.properties import IN_TRANSACTIONS, REVISING
 
 TXN_OPERATIONS_MAX: Final = 128
-"""The most comparisons, and the most commands in each branch, as in etcd. The node is blocked while it applies them."""
+"""The maximum number of comparisons in a transaction, and of commands in each of its branches, as in etcd.
+
+The size is limited because the node can do nothing else while it applies a transaction.
+"""
 
 
 class CompareTarget(IntEnum):
-    """Which property of a key is compared. For an absent key both revisions are 0, and no value is equal."""
+    """Which property of a key a transaction compares.
+
+    For a key that does not exist, the revision and the creation revision are 0, and the value is not equal to any
+    operand.
+    """
 
     VALUE = 0
     REVISION = 1
@@ -123,7 +130,10 @@ def keys_read(transaction: Transaction) -> list[str] | None:
 
 
 def result_of_reading(transaction: Transaction, rows: Mapping[str, Row | None], index: int) -> Result:
-    """The result that a transaction which only reads would have in the log, given its keys' rows at ``index``."""
+    """Evaluate a read-only transaction without writing it to the log, given its keys' ``rows`` at log index ``index``.
+
+    The result is the same as if the transaction had been applied from the log.
+    """
     failed = first_failure(transaction.compares, rows.__getitem__)
     branch = transaction.then if failed is None else transaction.otherwise
     if branch is None:
@@ -169,10 +179,10 @@ def remembered(result: Result) -> Result:
 
 
 def repeated(result: Result, command: Command, get: Callable[[str], Row | None]) -> Result:
-    """Rebuild the full result for a repeated command from the stored one, which lacks the values that were read.
+    """Rebuild the full result of a retried command from its stored result, which lacks the values that were read.
 
-    A value is returned again if its key still has the same revision. Otherwise the value is None: the request took
-    effect, but what it read is gone.
+    A value is read again and returned if its key still has the same revision. Otherwise the value is None, which means
+    that the request took effect, but the value that it read has since been overwritten or deleted.
     """
     if command.op is Op.GET and result.found:
         row = get(command.key)

@@ -1,5 +1,5 @@
-"""When a node gives up a leadership, and to whom. ``dkv.raft`` has only the mechanism of a transfer.
+"""Decides when a node hands over the leadership of a Raft group, and to which node.
 
-``wiring`` has the map of this folder. The rule that ranks the successors is ``dkv.placement.successor``, because the
-planner of a sharded cluster uses it too.
+``dkv.raft`` only implements the transfer itself. The module ``wiring`` gives an overview of this package. The rule that
+ranks possible successors is in ``dkv.placement.successor``, because the planner of a sharded cluster uses it too.
 """

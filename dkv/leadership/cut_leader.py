@@ -1,7 +1,8 @@
-"""Moves the leadership of an unsharded cluster away from a cut link.
+"""In an unsharded cluster, moves the leadership away from a node that has a broken link to a running peer.
 
-The rule is the planner's. But such a cluster has no placement table, and writing one would shard it, so the balancer
-does not run. The leader asks for reports only while some link is in doubt.
+It applies the same rule as the planner of a sharded cluster. The balancer, which runs that planner, cannot be used
+here: it needs a placement table, and writing one would shard the cluster. The leader asks its peers for reports only
+while some link is suspected to be broken.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 async def avoid_cut_links(sharding: Sharding, links: LinkMonitor) -> None:
-    """Run until the cluster is sharded."""
+    """Keep moving the leadership away from broken links between nodes. Returns once the cluster is sharded."""
     routing = sharding.routing
     retry_at = -NEVER
     while not routing.table.version:

@@ -1,12 +1,13 @@
-"""Decides which of one node's links are *cut*: down in either direction, although the peer is running. Does no I/O.
+"""Decides which of one node's links are *cut*: down in either direction, although the peer is running.
 
-A link to a dead node is down too, and a link that is only slow answers no ping in time. So a cut needs all of these:
+A cut must be distinguished from a dead peer, whose link is also down, and from a slow link, which also fails to answer
+pings in time. So a link counts as cut only if all of these hold:
 
 - the connection in one direction is down, or was lost a moment ago;
-- the peer answers no ping of this node;
+- the peer answers no ping from this node;
 - the peer is running, which usually means that it answers the pings of other nodes.
 
-``dkv.leadership.link_monitor`` sends the pings.
+This module does no I/O. ``dkv.leadership.link_monitor`` sends the pings.
 """
 
 from __future__ import annotations
@@ -16,17 +17,20 @@ from dataclasses import dataclass
 from typing import Final
 
 CONFIRM_S: Final = 2.5
-"""How long a running peer must leave pings unanswered. When a node comes back, its links come up one by one, up to
-2.25 s apart: the longest time between two SYNs of a dialling node (``dkv.net.options``).
+"""How long a running peer must leave pings unanswered before the link to it counts as broken.
+
+When a node comes back, its links come up one by one, up to 2.25 s apart. That is the longest time between two TCP SYNs
+of a connecting node (``dkv.net.options``).
 """
 
 DISCONNECTED_S: Final = 5.0
-"""For how long a lost connection counts. A link that drops only large packets reconnects at once, and times out again
-within 4 s.
+"""For how long after a connection was lost the peer still counts as disconnected, even if it has reconnected.
+
+This covers a link that drops only large packets: it reconnects at once, and times out again within 4 s.
 """
 
 RUNNING_S: Final = 3.0
-"""For how long a peer counts as running after the last evidence: two rounds of pings that time out."""
+"""For how long a peer counts as running after the last sign that it is. This is two rounds of pings that time out."""
 
 
 @dataclass(slots=True)
@@ -49,12 +53,16 @@ class CutDetector:
         self._disconnected_at[peer] = now
 
     def disconnected(self, now: float) -> set[str]:
-        """Return the peers with a connection that is down, or was lately."""
+        """Return the peers whose connection is down, or was down within the last ``DISCONNECTED_S`` seconds."""
         self._disconnected_at = {peer: at for peer, at in self._disconnected_at.items() if now - at < DISCONNECTED_S}
         return set(self._disconnected_at)
 
     def note_pings(self, unanswered: Collection[str], running: Collection[str], sent_at: float, now: float) -> None:
-        """Record a round of pings. The links to all peers but the ``unanswered`` ones work."""
+        """Record the result of one round of pings.
+
+        ``unanswered`` lists the peers that did not answer; the links to all other peers count as working. ``running``
+        lists the peers that are known to be running.
+        """
         silences = {}
         for peer in unanswered:
             silence = self._silences.get(peer)
@@ -67,6 +75,6 @@ class CutDetector:
         self._silences = silences
 
     def cut(self, now: float) -> tuple[str, ...]:
-        """Return the peers to which the link is cut, in order."""
+        """Return the sorted names of the peers that are running, but whose link to this node is broken."""
         silent = {peer for peer, each in self._silences.items() if each.confirmed_at - each.began_at >= CONFIRM_S}
         return tuple(sorted(silent & self.disconnected(now)))

@@ -1,7 +1,8 @@
-"""Asks a leader's followers how they are, and makes their answers into candidates for ``best_successor``.
+"""Queries the health of a leader's followers, and turns the answers into candidates for ``best_successor``.
 
-Each follower gets two requests at once, which older versions know too. ``/readyz`` tells whether it is stopping or
-short of disk, and its ``NodeReport`` whether it is slow or has cut links. A missing answer leaves its facts unknown.
+Each follower gets two requests in parallel, both of which older dkv versions also support. ``/readyz`` shows whether
+the follower is stopping or low on disk space. Its ``NodeReport`` shows whether it is slow or has broken links. If an
+answer is missing, the corresponding facts are treated as unknown.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ ASK_S: Final = 0.3
 
 
 class Answer(NamedTuple):
-    """The checks of ``/readyz`` that a node fails, and its report. Each is None if it did not arrive in time."""
+    """A follower's health: the ``/readyz`` checks that it fails, and its ``NodeReport``.
+
+    Each field is None if that answer did not arrive in time.
+    """
 
     failed_checks: Collection[str] | None = None
     report: NodeReport | None = None
@@ -57,14 +61,18 @@ class Followers:
     clock: Clock
 
     def live(self, replica: Replica[Any]) -> list[NodeId]:
-        """Return the voters that have answered the leader lately: the longest log first, then the greatest name."""
+        """Return the voters that have recently answered this leader, by descending log length and then
+        descending name.
+        """
         peers = replica.status().peers
         voters = [node for node in replica.voters if node in peers and self.is_up(node)]
         live = [node for node in voters if peers[node].answered_within(LIVE_S)]
         return sorted(live, key=lambda node: (peers[node].match_index, node), reverse=True)
 
     async def ask(self, nodes: Collection[NodeId], readiness_timeout_s: float = ASK_S) -> dict[NodeId, Answer]:
-        """Ask all ``nodes`` in parallel."""
+        """Request the ``/readyz`` result and the ``NodeReport`` of all ``nodes`` in parallel, and return them
+        by node.
+        """
         now = self.clock.now()
         checks, reports = await asyncio.gather(
             asyncio.gather(*(self._failed_checks(node, now + readiness_timeout_s) for node in nodes)),

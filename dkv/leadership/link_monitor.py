@@ -1,8 +1,11 @@
-"""Finds this node's cut links, for placement, ``/status`` and ``/readyz``. It runs at every node, sharded or not.
+"""Finds this node's *cut* links: links that are down although the peer is running.
 
-A voter is *suspect* if a connection to or from it is down, or if it does not answer this node as a leader. The monitor
-pings each suspect, both directly and through other nodes, as SWIM does. ``dkv.leadership.cuts`` judges the answers. In
-a healthy cluster nothing is sent.
+Replica placement, ``/status`` and ``/readyz`` use the result. The monitor runs on every node, whether or not the
+cluster is sharded.
+
+A voter is *suspect* if a connection to or from it is down, or if this node is its leader and gets no replies from it.
+The monitor pings each suspect, both directly and through other nodes, as SWIM does. ``dkv.leadership.cuts`` evaluates
+the answers. In a healthy cluster no pings are sent.
 """
 
 from __future__ import annotations
@@ -22,19 +25,25 @@ from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
 POLL_INTERVAL_S: Final = 0.5
-"""The time between the starts of two rounds. The links check their connections as often."""
+"""The time between the starts of two rounds of link checks. It equals the ping interval of the peer links."""
 
 PING_TIMEOUT_S: Final = 1.0
-"""The timeout of a round. It allows an indirect ping two round trips between continents."""
+"""The timeout of one round of pings. It lets an indirect ping make its two round trips between continents."""
 
 SILENT_S: Final = 1.0
-"""A follower is suspect after this long without a reply: twice the pause between an idle follower's replies."""
+"""The time without a reply after which a leader suspects its link to a follower.
+
+It is twice the interval between an idle follower's replies.
+"""
 
 INDIRECT_PINGS: Final = 3
-"""Through how many nodes the suspects are pinged in one round, as in memberlist."""
+"""The number of other nodes that are asked in each round to ping the unresponsive peers, as in memberlist."""
 
 PADDING_BYTES: Final = 10_000
-"""A ping across a cut link is larger than a jumbo frame, or a link that drops only large packets would pass."""
+"""The padding of a ping that tests whether a broken link works again. It is larger than a jumbo frame.
+
+With a small ping, a link that drops only large packets would appear to work.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -47,9 +56,9 @@ class Ping(Request, frozen=True):
 
 
 class IndirectPing(Request, frozen=True):
-    """Asks a node to ping the ``suspects`` of ``sender``, and to name those that answer.
+    """Asks a node to ping the peers in ``suspects`` on behalf of ``sender``, and to return those that answer.
 
-    ``unreached`` are the voters to which the sender's connection is down.
+    ``unreached`` lists the voters to which the sender's connection is down.
     """
 
     sender: NodeId
@@ -58,7 +67,11 @@ class IndirectPing(Request, frozen=True):
 
 
 class LinkMonitor:
-    """``cut`` has the running voters to which this node's link is down. ``on_change`` is called when that changes."""
+    """Monitors this node's links to the other voters.
+
+    ``cut`` lists the voters that are running, but whose link to this node is down. ``on_change`` is called when that
+    list changes.
+    """
 
     def __init__(self, routing: Routing, on_change: Callable[[], None]) -> None:
         self._routing = routing
@@ -76,11 +89,17 @@ class LinkMonitor:
 
     @property
     def has_doubts(self) -> bool:
-        """Whether a link of this node is cut, or another node has lately asked it to ping a suspect."""
+        """Return whether some link in the cluster may be broken.
+
+        That is the case if a link of this node is broken, or if another node has recently asked this one to ping an
+        unresponsive peer.
+        """
         return bool(self.cut) or self._clock.now() - self._asked_at < DISCONNECTED_S
 
     def had_cut_lately(self) -> bool:
-        """Whether a link of this node is cut, or has not been stable for long enough since (``flapping``)."""
+        """Return whether a link of this node is broken, or recovered too recently to count as stable (see
+        ``flapping``).
+        """
         return bool(self._damper.held(self._clock.now()))
 
     def unreached(self) -> tuple[NodeId, ...]:
@@ -88,7 +107,7 @@ class LinkMonitor:
         return tuple(node for node in self._peers() if not self._rpc.reaches(node))
 
     def groups_behind_cuts(self) -> list[GroupId]:
-        """Return the groups with slots whose leader is at the other end of a cut link."""
+        """Return the Raft groups that own slots, and whose leader this node cannot reach because of a broken link."""
         routing = self._routing
         groups = []
         for group in sorted(routing.table.owners()):
@@ -140,7 +159,10 @@ class LinkMonitor:
         self._detector.note_pings(unanswered, running, sent_at, ended_at)
 
     async def _ping(self, pings: dict[NodeId, Ping], deadline: float) -> list[NodeId]:
-        """Return the nodes that answer. An older version answers that it does not know the request."""
+        """Send each node its ping, and return the nodes that answer.
+
+        An older dkv version replies with an ``Unimplemented`` error, which also counts as an answer.
+        """
         ends = await outcomes({node: self._rpc.ask(node, ping, type(None), deadline) for node, ping in pings.items()})
         return [node for node, end in ends.items() if end is None or isinstance(end, Unimplemented)]
 
@@ -150,7 +172,10 @@ class LinkMonitor:
         return {node for answered in successes(ends).values() for node in answered}
 
     def _next_intermediaries(self, unreached: Collection[NodeId]) -> Sequence[NodeId]:
-        """Take the connected voters in turn, because some of them may not reach a suspect either."""
+        """Choose the connected voters that this round asks to ping the unresponsive peers.
+
+        The choice rotates from round to round, because some voters may be unable to reach those peers too.
+        """
         connected = [node for node in self._peers() if node not in unreached]
         if len(connected) <= INDIRECT_PINGS:
             return connected

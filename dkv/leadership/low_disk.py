@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 
 
 class Tenure:
-    """Decides when a leader whose disk is nearly full should seek a successor. Created anew for each term led."""
+    """Decides when a leader whose disk is nearly full should look for a successor. One instance per term as leader."""
 
     def __init__(self, now: float) -> None:
         self._may_end_at = now + TENURE_S
@@ -46,7 +46,11 @@ class Tenure:
         self._low_disk_since: float | None = None
 
     def is_over(self, now: float, *, has_room: bool) -> bool:
-        """Whether to seek a successor now. After True, the next True comes ``ASK_AGAIN_S`` later at the earliest."""
+        """Return whether this leader should look for a successor now, because its disk is nearly full.
+
+        ``has_room`` says whether the disk has enough free space. After a result of True, the result is False for at
+        least ``ASK_AGAIN_S``.
+        """
         if has_room:
             self._low_disk_since = None
             return False
@@ -58,7 +62,10 @@ class Tenure:
 
 
 class LowDisk:
-    """Checks the disk while this node leads. Its decisions appear among the autopilot's, in ``GET /nodes``."""
+    """Watches the disk while this node is the leader, and hands over the leadership if the disk is nearly full.
+
+    ``GET /nodes`` lists these decisions together with those of the autopilot.
+    """
 
     def __init__(
         self, host: Host, home: Replica[Any], transfers: Transfers, pilot: AutopilotRunner, clock: Clock

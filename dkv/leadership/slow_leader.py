@@ -1,7 +1,8 @@
-"""Measures this node's delays, exchanges them with its peers, and transfers its leaderships while the node is slow.
+"""Measures this node's delays, exchanges them with its peers, and hands over its leaderships while it is slow.
 
-``slowness`` makes the decisions, and ``stuck_leader`` those for a link that is too full for a transfer. The messages
-between nodes (*notices*) travel on the Raft links, and are sent only to nodes whose version understands them.
+The module ``slowness`` makes the decisions. The module ``stuck_leader`` handles the case that the node's links are too
+congested for a leadership transfer. The messages between nodes (*notices*) travel on the Raft links, and are sent only
+to nodes whose dkv version supports them.
 """
 
 from __future__ import annotations
@@ -40,10 +41,13 @@ from dkv.raft.status import OverdueWrite
 from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
-"""The reserved group number that marks a frame on a Raft link as a notice."""
+"""The reserved Raft group number of the frames that carry messages about node slowness instead of Raft messages."""
 
 SAMPLE_INTERVAL_S: Final = (0.05, 0.15)
-"""The range of the random time between two samples. A fixed interval could fall in step with a CPU quota's period."""
+"""The range of the random interval between two measurements of this node's delays.
+
+A fixed interval could become synchronized with the period of a CPU quota.
+"""
 
 TIMER_SAMPLES: Final = 7
 """How many samples of the timer's lateness are kept. They cover about 0.7 s, which outlasts a garbage collection or the
@@ -51,8 +55,9 @@ start of a checkpoint.
 """
 
 CALM_FACTOR: Final = 5
-"""A node that leads nothing samples this many times less often while it is calm. Waking is most of an idle node's
-cost.
+"""The factor by which a node measures its delays less often while it leads no group and shows no sign of slowness.
+
+Waking up accounts for most of an idle node's CPU use.
 """
 
 _decode: Final[Callable[[bytes], Notice]] = msgspec.msgpack.Decoder(Notice).decode
@@ -61,12 +66,13 @@ log = logging.getLogger(__name__)
 
 
 class SlowLeader:
-    """Runs one node's ``SlownessDetector``. The Raft host passes it incoming notices, as a ``Channel``.
+    """Runs one node's ``SlownessDetector``, and transfers the node's leaderships while it is slow.
 
-    ``home`` is the replica of the home group, whose voters are the cluster's members. ``knows_notices(node)`` says
-    whether that node's version understands notices. ``may_lead`` and ``had_cut_link`` go into this node's reports, and
-    ``is_loaded`` says whether large requests wait here. If ``may_transfer`` is false, slowness is only reported.
-    ``resign_s`` is how long a leader that resigns keeps its sending links closed.
+    The Raft host passes this object, as a ``Channel``, the *notices* (messages about slowness) that peers send.
+    ``knows_notices(node)`` returns whether that node's dkv version supports notices. ``home`` is the replica of Raft
+    group 1, whose voters are the cluster's members. The results of ``may_lead`` and ``had_cut_link`` are included in
+    this node's reports. ``is_loaded`` returns whether large requests are waiting on this node. If ``may_transfer`` is
+    false, slowness is only reported. ``resign_s`` is how long a leader that resigns keeps its outbound links closed.
     """
 
     def __init__(
@@ -99,7 +105,9 @@ class SlowLeader:
         self._resignation_rule = stuck_leader.ResignationRule()
         self._comparison = stuck_leader.LinkComparison(clock.now())
         self._to_notify: set[NodeId] = set()
-        """The peers that learn of this node's resignation once its link to them is up again."""
+        """The peers that still have to be notified that this node resigned as leader, once the link to them is up
+        again.
+        """
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self.transfers = 0
@@ -119,7 +127,7 @@ class SlowLeader:
         return self._may_transfer and self._detector.is_avoided(self._clock.now())
 
     def announce_choice(self, node: NodeId) -> None:
-        """Tell ``node`` that an operator wants it to lead, so that it does not transfer it back if it is slow."""
+        """Notify ``node`` that an operator chose it as leader, so that it keeps the leadership even if it is slow."""
         if node == self._home.me:
             self._detector.receive(node, Chosen(), self._clock.now())
         else:
@@ -139,10 +147,14 @@ class SlowLeader:
             self._send(sender, self._report(self._samples(), asks=False))
 
     def lost(self, node: NodeId) -> None:
-        """Ignore a lost link. The peer's report expires anyway, and a voter without a link is not caught up."""
+        """Do nothing when the link to a peer is lost.
+
+        No action is needed: the peer's last report expires by itself, and a peer without a link does not count as
+        caught up, so it is not chosen as a successor.
+        """
 
     async def run(self, spawn: Callable[[Coroutine[Any, Any, None]], None]) -> None:
-        """Sample and decide until cancelled. ``spawn`` starts a task."""
+        """Measure this node's delays in a loop, and transfer its leaderships if it is slow. ``spawn`` starts a task."""
         while True:
             await self._sample_timer()
             samples = self._samples()
@@ -160,9 +172,10 @@ class SlowLeader:
                     spawn(self._transfer_leadership(replica.group, found))
 
     def _resign_if_stuck(self, samples: Samples, now: float) -> None:
-        """Close the links to the followers, which take that for the leader's death, and elect another.
+        """If this leader cannot commit its writes in time, force an election by closing its links to the followers.
 
-        A group that cannot elect without this node is left out.
+        The followers treat the closed links as the leader's death, and elect another leader. Raft groups that have no
+        majority without this node are skipped.
         """
         overdue: list[OverdueWrite] = []
         followers: set[NodeId] = set()

@@ -1,13 +1,13 @@
 """Decides whether a node is much slower than its peers, and to which of them it transfers its leaderships.
 
 Every node measures three causes of slow commits that do not depend on its role: disk flushes, network round trips, and
-waiting for a CPU. From these it estimates how long a commit would take if it led, and the same for each peer that
-reports its figures. Request latencies are left out on purpose: a leader does more work than its followers, so by
-latency it would always look slower under load.
+waiting for a CPU. From these it estimates how long a commit would take if it were the leader. It makes the same
+estimate for each peer that reports its measurements. Request latencies are left out on purpose: a leader does more work
+than its followers, so by latency it would always look slower under load.
 
-A node compares its own typical figures (``Samples.typical``) with pessimistic figures from its peers
-(``Samples.worse``). So a change that affects all nodes at once makes none of them slow, and two nodes cannot each find
-the other one quicker.
+A node compares its own typical delays (``Samples.typical``) with its peers' pessimistic delays (``Samples.worse``). So
+a change that affects all nodes at once makes none of them count as slow, and two nodes cannot each conclude that the
+other is faster.
 
 This module does no I/O, and safety does not depend on it: a wrong decision only costs a leadership transfer.
 """
@@ -29,54 +29,72 @@ from dkv.runtime.clock import NEVER
 
 SLOWER_FACTOR = 3.0
 SLOWER_BY_S = 0.01
-"""A node is *slower* if a commit under its leadership would take longer than ``SLOWER_FACTOR`` times the best peer's
-time plus ``SLOWER_BY_S``. Healthy nodes on one busy machine differ by a few milliseconds.
+"""The absolute margin in the test of whether a node is slower than its peers.
+
+A node is *slower* if its estimated commit time as leader exceeds ``SLOWER_FACTOR`` * the best peer's commit time +
+``SLOWER_BY_S``. The margin is needed because healthy nodes on one busy machine differ by a few milliseconds.
 """
 
 CONFIRM_S: Final = 0.5
-"""A node is *slow* once it has accumulated this much time of being slower. Time in which it is not slower is subtracted
-at twice the rate.
+"""How long a node must be measured as slower than its peers before it is declared slow.
+
+The time accumulates over separate periods. Each second in which the node is not slower subtracts two seconds.
 """
 
 LOADED_SHARE: Final = 0.1
-"""While large requests wait at a node, only this share of the time counts towards ``CONFIRM_S``. The node's flushes
-then wait for its own work, and a transfer would only move that work.
+"""The fraction of the time that counts towards declaring a node slow (``CONFIRM_S``) while large requests wait.
+
+The node's disk flushes are then slow because of its own load, and a leadership transfer would only move that load to
+another node.
 """
 
 OWN_QUEUE_S: Final = 1.0
-"""Round trips are not held against a node for this long after it has filled its own links: two intervals of pings. The
-next leader would fill its links too.
+"""For how long a node's round-trip times are ignored after its own traffic has congested its links.
+
+The value is two ping intervals. Such delays are no reason to transfer a leadership, because the next leader would
+congest its links in the same way.
 """
 
 STEP_S_MAX: Final = 0.25
-"""One comparison adds at most this much time towards ``CONFIRM_S``, so that a single comparison after a pause of the
-process cannot decide.
+"""The maximum time that one comparison with the peers adds towards declaring a node slow (``CONFIRM_S``).
+
+Without this limit, a single comparison after a pause of the process could declare the node slow.
 """
 
 REPORT_KEPT_S: Final = 2.0
-"""A peer's report is ignored once it is this old: ``ASK_AGAIN_S``, and time for the answer on a slow link."""
+"""The age at which a peer's report of its delays is ignored.
+
+It covers the interval between two requests for a report (``ASK_AGAIN_S``), plus time for the answer on a slow link.
+"""
 
 ASK_IN_DOUBT_S = 0.15
 ASK_AGAIN_S = 1.0
 ASK_SELDOM_S = 10.0
-"""The least times between two inquiries of a node whose commits would take more than ``SLOWER_BY_S``.
-``ASK_IN_DOUBT_S`` applies while the node seems slower than the peers last were, but is not slow yet. Otherwise
-``ASK_AGAIN_S`` applies to a leader and to a slow node, and ``ASK_SELDOM_S`` to the rest. So delays that all nodes
-share, as on a loaded machine, cause few messages.
+"""The minimum interval at which a follower with no sign of being slow asks its peers to report their delays.
+
+A node asks only if its estimated commit time exceeds ``SLOWER_BY_S``. ``ASK_IN_DOUBT_S`` is the interval while the node
+seems slower than the peers' last reports, but has not been declared slow yet. Otherwise ``ASK_AGAIN_S`` is the interval
+for a leader and for a slow node. So delays that all nodes share, as on a loaded machine, cause few messages.
 """
 
 TRIP_DECAY: Final = 0.9
-"""A node remembers its longest round trip, reduced by this factor at each sample, so that noise is no sudden rise."""
+"""The factor by which a node's remembered longest round-trip time decays at each sample.
+
+New round-trip times are compared with that decaying maximum, so that ordinary noise is not mistaken for a sudden
+increase.
+"""
 
 NEIGHBOURS: Final = 4
 """How many voters a node compares itself with, besides those of the groups that it leads."""
 
 TRANSFER_INTERVAL_S: Final = 10.0
-"""The least time between two attempts of one node to transfer one group. Each attempt holds up the group's writes."""
+"""The minimum time between a node's attempts to transfer the leadership of one group. Each attempt delays writes."""
 
 FOLLOWED_S: Final = 3.0
-"""If a node turns slow within this time of taking over from a peer that was slow for the same cause, the cause is the
-load of leading, and another transfer would not help. It takes about a second to notice slowness.
+"""The period after taking over from a slow leader in which the new leader's slowness is blamed on the load.
+
+If the new leader becomes slow for the same cause within this period, the cause is the load of leading, and another
+transfer would not help. Detecting slowness takes about a second.
 """
 
 TOLERATED_S: Final = 600.0
@@ -85,8 +103,10 @@ while it was already slower.
 """
 
 RELAPSE_S: Final = 600.0
-"""A node that has given up a leadership gets none from the balancer for a while (``FlapDamper``). That time doubles if
-the node turns slow again within ``RELAPSE_S`` after it.
+"""The period in which becoming slow again doubles the time for which the balancer avoids a node.
+
+After a node has given up a leadership, the balancer gives it no new leadership for a while (``FlapDamper``). That
+waiting time doubles if the node becomes slow again within ``RELAPSE_S`` after the wait has ended.
 """
 
 
@@ -99,7 +119,7 @@ class Cause(StrEnum):
 
 
 class Delays(msgspec.Struct, frozen=True, array_like=True):
-    """A node's time for a flush, its wait for a processor, and its round trips to the peers that it has a link to."""
+    """A node's delays: the time of a disk flush, the wait for a CPU, and the round-trip time to each connected peer."""
 
     flush_s: float = 0.0
     cpu_wait_s: float = 0.0
@@ -115,22 +135,25 @@ class Samples(NamedTuple):
     round_trips_s: Mapping[NodeId, Sequence[float]]
 
     def typical(self, pick: Callable[[Sequence[float]], float] = min) -> Delays:
-        """Return the figures by which the node judges itself. ``pick`` chooses among a link's round trips.
+        """Return the typical delays, which the node uses for itself when it compares itself with its peers.
 
-        Twice the worst timer lag is subtracted from each round trip, because both a ping and its answer may have waited
-        for this node's own event loop.
+        Flush times and CPU waits are medians. ``pick`` selects one value from each link's recent round-trip times.
+        Twice the worst timer lag is subtracted from that value, because both a ping and its answer may have waited for
+        this node's own event loop.
         """
         queued_s = 2 * max(self.lags_s, default=0.0)
         trips_s = {node: max(0.0, pick(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
         return Delays(median(self.flushes_s or [0.0]), median(self.cpu_waits_s or [0.0]), trips_s)
 
     def bound_s(self) -> float:
-        """Return a time that ``commit_s`` of these figures alone does not exceed. It is much cheaper to compute."""
+        """Return a cheap upper bound of the commit time that ``commit_s`` would estimate from these samples alone."""
         return max(self.cpu_waits_s, default=0.0) + max(chain([0.0], self.flushes_s, *self.round_trips_s.values()))
 
     def worse(self) -> Delays:
-        """Return the figures that the node reports to its peers: the worse of the median and the latest measurement,
-        and for round trips the latest.
+        """Return the pessimistic delays that the node reports to its peers.
+
+        For disk flushes and CPU waits, this is the greater of the median and the latest sample. For round trips it is
+        the latest sample.
         """
         flush_s, cpu_wait_s = (
             max(median(each), each[-1]) if each else 0.0 for each in (self.flushes_s, self.cpu_waits_s)
@@ -141,8 +164,8 @@ class Samples(NamedTuple):
 def cpu_wait_s(lag_s: float, ran_s: float, elapsed_s: float) -> float:
     """Estimate how much of a timer's lag was spent waiting for a CPU.
 
-    ``ran_s`` is the CPU time that the node used in the ``elapsed_s`` since the timer was set. A node that has had half
-    a core or more was late because of its own work.
+    ``ran_s`` is the CPU time that the node used in the ``elapsed_s`` since the timer was set. If the node used half a
+    core or more, the result is 0, because the timer was then late because of the node's own work.
     """
     return lag_s * max(0.0, 1.0 - 2.0 * ran_s / elapsed_s) if elapsed_s > 0 else 0.0
 
@@ -156,7 +179,10 @@ def majority_trip_s(node: NodeId, voters: Collection[NodeId], trips_s: Mapping[N
 
 
 def commit_s(node: NodeId, voters: Collection[NodeId], delays: Mapping[NodeId, Delays]) -> float:
-    """Estimate a commit's duration if ``node`` led. A follower that has not reported adds only its round trip."""
+    """Estimate how long a commit would take if ``node`` were the leader.
+
+    For a follower that has not reported its delays, only the round-trip time to it is counted.
+    """
     own = delays[node]
     unknown = Delays()
     replies_s = {
@@ -175,7 +201,7 @@ class Slowness(NamedTuple):
     peer_s: float
 
     def describe(self, peer_name: str) -> str:
-        """Return a phrase for messages to the user that compares the two times."""
+        """Return a phrase for the user that compares this node's delay with the peer's, in milliseconds."""
         return f"{_FIGURES[self.cause]} {self.own_s * 1000:.0f} ms, and {self.peer_s * 1000:.1f} ms at {peer_name}"
 
 
@@ -189,7 +215,10 @@ _FIGURES: Final = {
 def compare(
     me: NodeId, voters: Collection[NodeId], candidates: Collection[NodeId], delays: Mapping[NodeId, Delays]
 ) -> Slowness | None:
-    """Compare ``me`` with the quickest of the ``candidates`` that have reported. None unless ``me`` is much slower."""
+    """Compare the node ``me`` with the fastest of the ``candidates`` that have reported their delays.
+
+    Returns the main cause if ``me`` is much slower, and None otherwise.
+    """
     reported = [node for node in candidates if node != me and node in delays]
     if not reported or me not in voters:
         return None
@@ -208,11 +237,13 @@ def compare(
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own, and with ``measures`` it
-    also measures its round trips. Nodes that do not know that field always measure.
+    """The message in which a node reports its delays (``Samples.worse``) to a peer.
 
-    ``bytes_per_s`` is what its busiest link has carried lately (``stuck_leader.LinkComparison``). ``had_cut_link``
-    says that one of its links was down lately, and may be flapping.
+    If ``asks`` is set, the receiver answers with its own report. If ``measures`` is set too, the receiver also measures
+    its round-trip times. Older versions, which do not know the field ``measures``, always measure.
+
+    ``bytes_per_s`` is the recent throughput of the sender's busiest link (``stuck_leader.LinkComparison``).
+    ``had_cut_link`` says that one of the sender's links was down recently, and may be flapping.
     """
 
     delays: Delays
@@ -234,14 +265,17 @@ class Chosen(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Resigned(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Tells the receiver that the sender was stuck as a leader, and has resigned (``stuck_leader``)."""
+    """Notifies the receiver that the sender resigned as leader, as it could not commit in time (``stuck_leader``)."""
 
 
 Notice = Report | SlowTransfer | Chosen | Resigned
 
 
 class Inquiry(NamedTuple):
-    """A node is to ask for its peers' reports. With ``measures`` the network is suspected, and all links are pinged."""
+    """The decision that a node should now ask its peers to report their delays.
+
+    ``measures`` is set if the network is the suspected cause of slowness. All links are then pinged.
+    """
 
     measures: bool
 
@@ -252,10 +286,10 @@ def neighbours(me: NodeId, voters: Collection[NodeId]) -> list[NodeId]:
 
 
 class SlownessDetector:
-    """One node's view of whether it is slow, and its rules against transferring too often.
+    """Decides whether this node is slower than its peers, and prevents too frequent leadership transfers.
 
-    The caller passes in the peers' notices, calls ``observe`` and ``inquiry`` for each sample, and then ``successor``
-    for each group that the node leads. Times are in seconds on the node's clock.
+    The caller passes in the peers' messages about slowness. For each new sample it calls ``observe`` and ``inquiry``,
+    and then ``successor`` for each Raft group that the node leads. Times are in seconds on the node's clock.
     """
 
     def __init__(self, me: NodeId, now: float) -> None:
@@ -268,7 +302,9 @@ class SlownessDetector:
         self._asked_at = -NEVER
         self._own_queue_until = -NEVER
         self._limit_s = SLOWER_BY_S
-        """The time of a commit beyond which this node is slower, by the last reports that it has had."""
+        """The estimated commit time above which this node counts as slower than its peers, based on their
+        last reports.
+        """
         self._has_new_reports = False
         self._longest_trip_s = 0.0
         self.is_calm = True
@@ -294,7 +330,10 @@ class SlownessDetector:
         self._own_queue_until = now + OWN_QUEUE_S
 
     def inquiry(self, samples: Samples, voters: Collection[NodeId], now: float, *, leads: bool) -> Inquiry | None:
-        """Decide whether to ask for reports now. In a healthy cluster at one site no node does."""
+        """Decide whether to ask the peers now to report their delays. Return None if not.
+
+        In a healthy cluster at a single site, no node ever asks.
+        """
         # A follower pings only its leader often. If that link has become slower, the others may have too.
         longest_s = max(map(min, samples.round_trips_s.values()), default=0.0)
         has_jumped = longest_s > 2 * self._longest_trip_s + SLOWER_BY_S
@@ -338,7 +377,11 @@ class SlownessDetector:
         self.slowness = self._latest
 
     def _compare(self, samples: Samples, voters: Collection[NodeId]) -> Slowness | None:
-        """Compare with all peers only if that could find something, since it costs by the square of their number."""
+        """Compare this node's delays with its peers'. Return the main cause if it is much slower, and None otherwise.
+
+        The full comparison is skipped if the node cannot be slower, because its cost is quadratic in the number of
+        peers.
+        """
         me = self._me
         delays = self._delays
         delays[me] = samples.typical()
@@ -365,8 +408,9 @@ class SlownessDetector:
     def successor(
         self, group: GroupId, voters: Collection[NodeId], caught_up: Collection[NodeId], now: float
     ) -> Slowness | None:
-        """Decide whether to transfer the group now. If so, record the attempt and return the reason, whose ``peer`` is
-        the successor; otherwise return None.
+        """Decide whether this node should transfer the leadership of ``group`` now, because it is slow.
+
+        If so, record the attempt and return the reason, whose ``peer`` is the new leader. Otherwise return None.
         """
         is_too_soon = now - self._tried_at.get(group, -NEVER) < TRANSFER_INTERVAL_S
         if self.slowness is None or self.is_tolerated(now) or is_too_soon:

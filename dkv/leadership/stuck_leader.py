@@ -2,11 +2,13 @@
 
 If a leader's link is much too slow for its load, all its messages wait behind the queued entries. It can then neither
 compare itself with its peers (``slowness``) nor transfer its leadership. Its followers start no election either,
-because bytes keep arriving. So the leader drops its queues, and sends nothing until the others have had time to elect.
+because bytes keep arriving. So the leader drops its send queues, and sends nothing until the others have had time to
+elect a new leader.
 
-A leader usually cannot tell whether its peers' links are better. So it waits until writes time out, and if the others
-are no better, each node resigns once, and then the leader stays. In a sharded cluster the other leaders' traffic can
-prove that their links are faster. A leader then resigns even if its writes are only slow (``LinkComparison``).
+A leader usually cannot know whether its peers' links are better, so it resigns only once writes time out. If the other
+nodes do no better, each of them resigns once, and after that the current leader stays. In a sharded cluster, the
+traffic of other groups' leaders can prove that their links are faster. A leader then resigns even if its writes are
+only slow (``LinkComparison``).
 
 This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
 """
@@ -23,51 +25,84 @@ from dkv.raft.status import OverdueWrite, PeerProgress
 from dkv.runtime.clock import NEVER
 
 OVERDUE_S: Final = 0.5
-"""A write is *overdue* if it is uncommitted this long after its proposal. A link is *full* if a ping takes as long."""
+"""The time after its proposal at which an uncommitted write counts as *overdue*.
+
+A link counts as congested (*full*) if a ping on it takes this long.
+"""
 
 STUCK_S: Final = 3.0
-"""Younger writes do not make a leader stuck, so a client with a short timeout causes no election."""
+"""The minimum age of an uncommitted write that can make a leader count as stuck and resign.
+
+So a client with a short timeout cannot cause an election.
+"""
 
 RETRY_GAP_S: Final = 1.0
-"""Writes without a common id that follow each other sooner come from several clients, and are no retries."""
+"""The minimum gap between similar writes without a shared idempotency id for them to count as retries of one write.
+
+Writes that follow each other faster are assumed to come from different clients.
+"""
 
 CONFIRM_S: Final = 0.5
-"""How long a leader must be stuck without a break. Writes that timed out behind an import follow it sooner."""
+"""How long a leader must be continuously stuck before it resigns.
+
+Writes that timed out only because they waited behind a large import commit sooner than this after the import, so they
+cause no resignation.
+"""
 
 CONTACT_S: Final = 2.0
-"""A follower that has answered within this time can vote. It exceeds ``check_quorum_s``."""
+"""A follower that has answered its leader within this time is assumed to be able to vote in an election.
+
+The value is greater than Raft's ``check_quorum_s``.
+"""
 
 REELECTION_S: Final = 10.0
-"""A resignation has not helped if the same node leads and is stuck again within this time: several elections."""
+"""If a node that resigned is the leader again and stuck again within this time, its resignation has not helped.
+
+The time is long enough for several elections.
+"""
 
 OVERLOAD_S: Final = 60.0
-"""An overload of all links counts as lasting for this long after a leader was last known to be stuck."""
+"""For how long all links are assumed to be still overloaded after a leader was last known to be stuck.
+
+During this time, a node that has already resigned once does not resign again.
+"""
 
 RECOVERED_S: Final = 5.0
-"""It ends sooner for a node that has led for this long without an overdue write."""
+"""How long a node must lead without an overdue write to consider an overload ended, even before ``OVERLOAD_S``."""
 
 THROUGHPUT_INTERVAL_S: Final = 2.0
-"""The time over which a link's throughput is measured: four acknowledgements."""
+"""The period over which a link's throughput is measured. It spans four acknowledgements from the receiver."""
 
 FASTER_FACTOR: Final = 2.5
-"""A link is faster if it carries this multiple. Twice is no proof, since two followers may share one uplink."""
+"""A peer's link counts as faster than this node's if its throughput is more than this many times as high.
+
+A factor of two would prove nothing, because the links to two followers may share one uplink.
+"""
 
 FULL_GAP_S: Final = 1.5
-"""A link still counts as full for this long. If all writes in flight commit together, none is overdue for a moment."""
+"""For how long a link still counts as congested after the last overdue write was seen.
+
+This bridges the short gap without overdue writes that occurs when all writes in flight commit together.
+"""
 
 FASTER_FOR_S: Final = 4.5
-"""How long a peer's link must be faster without a break. By then, both measurements began after the link got full."""
+"""How long a peer's link must be continuously faster than this node's before this node resigns as leader.
+
+After this time, both throughput measurements are known to have begun after this node's link became congested.
+"""
 
 
 def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
-    """Return when the oldest write was proposed if the leader is *stuck*, and otherwise None.
+    """If the leader is *stuck* (its writes time out before they commit), return when the oldest write was proposed.
 
-    ``writes`` are those of all groups that the node leads, since they share its links. These delays are accepted,
-    because they end by themselves, and an election would fail the write that causes them:
+    Otherwise return None. ``writes`` holds the overdue writes of all groups that the node leads, since those groups
+    share its links. A write is *abandoned* if its client no longer waits for it. In the following cases the leader does
+    not count as stuck, because the delay ends by itself, and an election would fail the write that causes it:
 
-    - A client still waits for the oldest entry, as an import does. The writes behind it may time out meanwhile.
-    - Only one write and its retries are abandoned. It is too large for its timeout.
-    - A single copy of such a write makes up more than two thirds of the abandoned bytes.
+    - A client still waits for the oldest entry, as during an import. The writes behind that entry may time out
+      meanwhile.
+    - The only abandoned writes are one write and its retries. That write is too large for its timeout.
+    - One single write makes up more than two thirds of the abandoned bytes.
     """
     writes = [write for write in writes if now - write.proposed_at >= STUCK_S]
     if not writes:
@@ -80,7 +115,11 @@ def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
 
 
 def _are_retries(writes: Sequence[OverdueWrite]) -> bool:
-    """Whether the writes have one id, or else look alike and were sent one after the other, as by ``curl --retry``."""
+    """Return whether all these writes appear to be attempts of the same write.
+
+    That is the case if they share an idempotency id. It is also the case if they have the same key and size and are at
+    least ``RETRY_GAP_S`` apart, as with ``curl --retry``.
+    """
     first = writes[0]
     if all(write.id and write.id == first.id for write in writes):
         return True
@@ -95,22 +134,26 @@ def _is_mostly_one(writes: Sequence[OverdueWrite]) -> bool:
 
 
 def can_be_replaced(voters: Collection[NodeId], followers: Mapping[NodeId, PeerProgress]) -> bool:
-    """Whether the followers that answer a leader are a majority without it."""
+    """Return whether the responsive followers form a majority without the leader, and so could elect a new one."""
     answering = [node for node, follower in followers.items() if follower.answered_within(CONTACT_S)]
     return is_majority(answering, voters)
 
 
 def peer_trip_s_max(round_trip_s: float) -> float:
-    """Return the longest round trip of a peer whose throughput is compared with that of this node.
+    """Return the maximum round-trip time that a peer may have for its throughput to be compared with this node's.
 
-    Distance delays pings and writes as a full link does. But it delays the peers too, and a peer that carries more is
-    then only busier. So the peer's round trip must be less than half of this node's, which counts as a full link's.
+    Geographic distance delays pings and writes in the same way as a congested link. But distance delays the peers too,
+    and a peer with a higher throughput is then merely busier, not better connected. So the peer's round-trip time must
+    be less than half of this node's. This node's is taken to be at least ``OVERDUE_S``, the round-trip time of a
+    congested link.
     """
     return max(round_trip_s, OVERDUE_S) / 2
 
 
 class LinkComparison:
-    """Measures what this node's busiest link carries, and compares that with a peer's while this node's are full."""
+    """Measures the throughput of this node's busiest link, and compares it with a peer's while that link is
+    congested.
+    """
 
     def __init__(self, now: float) -> None:
         self.bytes_per_s = 0.0
@@ -120,7 +163,10 @@ class LinkComparison:
         self._slower_from = NEVER
 
     def count(self, delivered_bytes: Mapping[NodeId, int], now: float) -> None:
-        """Call for each sample, with the bytes that each link has delivered since it came up."""
+        """Update the throughput measurement. Call this for each sample.
+
+        ``delivered_bytes`` holds, by peer, the total bytes that the link has delivered since it came up.
+        """
         elapsed_s = now - self._counted_at
         if elapsed_s < THROUGHPUT_INTERVAL_S:
             return
@@ -132,10 +178,13 @@ class LinkComparison:
     def slower_since(
         self, writes: Sequence[OverdueWrite], round_trip_s: float, peer_bytes_per_s: float, now: float
     ) -> float | None:
-        """Return since when a peer has been faster, once that is proven, and otherwise None.
+        """Return the time since which a peer's link has been faster than this node's congested one, or None.
 
-        Call for each sample. ``round_trip_s`` is that to a majority, by each link's slowest recent ping. It only
-        begins a comparison, because a ping is quick if it happens to leave just before the next batch of entries.
+        The result is None until the peer has been faster for ``FASTER_FOR_S``. Call this for each sample.
+
+        ``round_trip_s`` is the round-trip time to a majority of the voters, using each link's slowest recent ping. A
+        high value starts a comparison, but a low value does not end one. The reason is that even on a congested link a
+        ping is fast if it happens to be sent just before the next batch of entries.
         """
         is_comparing = self._slower_from < NEVER
         if writes and (is_comparing or round_trip_s >= OVERDUE_S) and not _is_mostly_one(writes):
@@ -148,10 +197,10 @@ class LinkComparison:
 
 
 class ResignationRule:
-    """Decides whether a stuck leader resigns. Times are in seconds on the node's clock.
+    """Decides whether a leader that cannot commit its writes in time resigns. Times are seconds on the node's clock.
 
-    Invariant: a node resigns a second time only if its last resignation has helped, or the overload has ended. It has
-    helped if another node took over, and did not have to resign as well.
+    Invariant: a node resigns a second time only if its previous resignation has helped, or the overload has ended. A
+    resignation has helped if another node took over and did not have to resign as well.
     """
 
     def __init__(self) -> None:
@@ -159,19 +208,29 @@ class ResignationRule:
         self._has_resigned = False
         self._healthy_from = NEVER
         self._overloaded_until = -NEVER
-        """A leader that gets stuck on a write from before this time is part of the same overload."""
+        """The assumed end of the current overload of the cluster's links.
+
+        A node that has already resigned does not resign again because of a write that was proposed before this time.
+        """
 
     def note_peer_resigned(self, now: float) -> None:
         self._overloaded_until = now + OVERLOAD_S
 
     def observe(self, now: float, *, is_healthy: bool) -> None:
-        """Call for each sample. ``is_healthy`` says that this node leads, and has no overdue write."""
+        """Track whether an overload has ended. Call this for each sample.
+
+        ``is_healthy`` is true if this node is a leader and has no overdue write.
+        """
         self._healthy_from = min(self._healthy_from, now) if is_healthy else NEVER
         if now - self._healthy_from >= RECOVERED_S:
             self._overloaded_until = -NEVER
 
     def should_resign(self, since: float | None, now: float) -> bool:
-        """Call for each sample. ``since`` is the result of ``stuck_since``, or else that of ``slower_since``."""
+        """Return whether this leader should resign now. Call this for each sample.
+
+        ``since`` is the time since which the leader has been stuck (``stuck_since``) or slower than a peer
+        (``slower_since``). It is None if neither applies.
+        """
         if since is None:
             self._stuck_from = NEVER
             return False

@@ -1,4 +1,7 @@
-"""The transfers for which a leader first asks its followers: each reason's candidates, preference and timeout."""
+"""Leadership transfers before which the leader checks the health of its followers.
+
+For each reason to transfer, this module defines the eligible successors, the preferred one, and the timeout.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,13 @@ from dkv.runtime.clock import Clock
 from dkv.sharding.tasks import outcomes
 
 TRANSFER_S: Final = 2.0
-"""The timeout for a transfer, which gives up by itself after an election timeout of at most 1.2 s."""
+"""The timeout for a leadership transfer. Raft itself abandons a transfer after an election timeout (at most 1.2 s)."""
 
 READINESS_S: Final = 2.0
-"""How long a leader that is short of disk waits for ``/readyz``. It takes only a node that has passed, so with less
-time it would find no successor at a distant site.
+"""How long a leader with a nearly full disk waits for its followers to answer ``/readyz``.
+
+It hands over only to a node that has passed that check. With a shorter timeout it would find no successor at a distant
+site.
 """
 
 log = logging.getLogger(__name__)
@@ -36,14 +41,20 @@ class Transfers:
         self._clock = clock
 
     async def for_operator(self, target: NodeId | None, deadline: float) -> None:
-        """Transfer home's leadership to ``target``, or else to the best follower, after the writes in flight."""
+        """Transfer the leadership of the home group (group 1) at an operator's request, after the writes in flight.
+
+        The new leader is ``target``, or the best follower if ``target`` is None.
+        """
         if target is None:
             answers = await self._followers.ask(self._followers.live(self._home))
             target = self._any_successor(self._home, answers)
         await self._host.transfer(self._home.group, target, deadline, drains=True)
 
     async def before_stop(self) -> None:
-        """Transfer all leaderships, home's last. A failure raises nothing, since an election then follows the stop."""
+        """Before this node stops, transfer all its leaderships, that of the home group (group 1) last.
+
+        A failed transfer raises no error, because the group then holds an ordinary election after the stop.
+        """
         home = self._home
         live = {node for replica in self._host.leaders() for node in self._followers.live(replica)}
         answers = await self._followers.ask(sorted(live))
@@ -61,13 +72,19 @@ class Transfers:
                 log.warning("leadership transfer failed: %s", error)
 
     async def before_leave(self, deadline: float) -> None:
-        """Transfer home's leadership, unless all followers are leaving or stopping too."""
+        """Before this node leaves the cluster, transfer its leadership of the home group (group 1).
+
+        Nothing is transferred if all followers are also leaving or stopping.
+        """
         answers = await self._followers.ask(self._followers.live(self._home))
         if successor := best_successor(each for each in self._live(self._home, answers) if each.is_staying):
             await self._host.transfer(self._home.group, successor, deadline)
 
     async def for_low_disk(self) -> NodeId | None:
-        """Transfer home's leadership to a voter that passes ``/readyz``, and return it, or None if there is none."""
+        """Transfer the leadership of the home group (group 1) away from this node, whose disk is nearly full.
+
+        The new leader must be a voter that passes ``/readyz``. Returns that voter, or None if there is none.
+        """
         home = self._home
         # Not only the live voters: a leader whose disk is full reads no replies of Raft.
         answers = await self._followers.ask([node for node in home.voters if node != home.me], READINESS_S)
@@ -92,7 +109,11 @@ class Transfers:
         return self._followers.candidates(replica, self._followers.live(replica), answers)
 
     def _any_successor(self, replica: Replica[Any], answers: Mapping[NodeId, Answer]) -> NodeId | None:
-        """Choose a node that is stopping or leaving only if all are. With None, Raft takes the first to catch up."""
+        """Choose the best responsive follower as the next leader.
+
+        A follower that is stopping or leaving is chosen only if all of them are. If the result is None, Raft transfers
+        the leadership to the first follower that catches up.
+        """
         live = self._live(replica, answers)
         staying = [each for each in live if each.is_staying]
         return best_successor(staying or live)

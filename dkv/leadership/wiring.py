@@ -1,11 +1,14 @@
-"""Creates and connects one node's components that move leaderships.
+"""Creates and connects the components of one node that move Raft leaderships to other nodes.
 
-- ``transfers`` acts for an operator, and before a stop, a leave or the move of a replica. It asks the ``followers``.
-- ``low_disk`` moves the leadership of the home group (group 1) away from a disk that is nearly full.
-- ``link_monitor`` finds cut links, and ``cut_leader`` moves an unsharded cluster's leadership away from them.
-- ``slow_leader`` transfers the leaderships of a slow node, and resigns if its links are too full for a transfer.
+- ``transfers`` transfers a leadership at an operator's request, and before a stop, a leave or the move of a replica. It
+  uses ``followers`` to check the possible successors.
+- ``low_disk`` moves the leadership of the home group (group 1) away from a node whose disk is nearly full.
+- ``link_monitor`` finds broken links between running nodes, and ``cut_leader`` moves an unsharded cluster's leadership
+  away from them.
+- ``slow_leader`` transfers the leaderships of a slow node, and resigns if its links are too congested for a transfer.
 
-In a sharded cluster, ``dkv.placement.replicas`` plans the other transfers from the reports that this module serves.
+In a sharded cluster, ``dkv.placement.replicas`` plans all other transfers, using the node reports that this module
+serves.
 """
 
 from __future__ import annotations
@@ -33,9 +36,10 @@ from dkv.sharding.wiring import Sharding
 
 
 class Leadership:
-    """Owns the components. The node runs ``slow_leader`` and ``low_disk``, and the others start by themselves.
+    """Holds one node's components that move Raft leaderships to other nodes.
 
-    ``is_loaded`` says whether large requests wait at this node.
+    The node must run the loops of ``slow_leader`` and ``low_disk``. The other components start by themselves.
+    ``is_loaded`` returns whether large requests are waiting on this node.
     """
 
     def __init__(

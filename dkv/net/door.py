@@ -1,13 +1,14 @@
-"""Accepts the connections of peers, and keeps one authenticated inbound link for each.
+"""Accepts the connections of peers, and keeps one authenticated inbound link for each peer.
 
 Three limits protect the listener: the number of connections that are still in their handshake, the time that a
 handshake may take, and the number of authenticated peers. When too many connections are in their handshake, the oldest
 is closed, because a real handshake takes milliseconds. If a peer connects a second time, the new connection replaces
 the old one, which belongs to a dead process or was abandoned.
 
-Invariant: while this node's own link to a peer is up, only the process at its other end may send under that identity.
-Any other is a *duplicate*, which runs on a copy of the peer's disk. Or the peer's host has crashed: the outbound link
-then times out, and the new process is accepted.
+Invariant: while this node's outbound link to a peer is up, only the process at the other end of that link may send
+under the peer's identity. Any other process with that identity is refused. Such a process may be a *duplicate*, which
+runs on a copy of the peer's disk. It may also be the real peer, restarted after its host crashed. In that case the old
+outbound link soon times out, and the new process is then accepted.
 """
 
 from __future__ import annotations
@@ -100,7 +101,11 @@ class Listener:
         self._outbound = outbound
         self._refusals: dict[str, _Refusals] = {}
         self._duplicate_after_s = 2 * options.silent_pings_max * options.ping_interval_s
-        """Twice the time in which the link to a crashed host is closed."""
+        """For how long a second process with a peer's identity must keep being refused to be reported as a duplicate.
+
+        This is twice the time after which the link to a crashed host is closed, so that a restarted peer is not
+        reported.
+        """
         self._on_frame = on_frame
         self._on_inbound_up = on_inbound_up
         self._on_inbound_lost = on_inbound_lost
@@ -130,14 +135,21 @@ class Listener:
             link.abort(why)
 
     def disconnect_other_process(self, node: str) -> None:
-        """Call when the outbound link to ``node`` has come up, since a duplicate may have connected before that."""
+        """Close the inbound link from ``node`` if it comes from another process than the one that the outbound link
+        reaches.
+
+        Call this when the outbound link has come up, because a second process with the same identity may have connected
+        before that.
+        """
         inbound = self.inbound.get(node)
         outbound = self._outbound(node)
         if inbound is not None and outbound is not None and inbound.peer_process_id != outbound.peer_process_id:
             self.disconnect(node, _OTHER_PROCESS)
 
     def duplicates(self) -> list[tuple[str, str]]:
-        """Return the identity and IP address of each duplicate that is being refused."""
+        """Return the identity and IP address of each process that keeps being refused for using a running peer's
+        identity.
+        """
         refusals = sorted(self._recent_refusals().items())
         return [(node, each.host) for node, each in refusals if each.last_at - each.first_at >= self._duplicate_after_s]
 

@@ -48,7 +48,10 @@ least refuse each other.
 
 _PROCESS_ID_MARK = b"proc"
 _PROCESS_ID_BYTES = 12
-"""With its mark. That leaves a nonce 160 bits of its own."""
+"""The length of the process id at the start of a handshake nonce, including the marker ``_PROCESS_ID_MARK``.
+
+The remaining 160 bits of the nonce are not part of the id.
+"""
 
 _MAC_BYTES = 32
 _PUBLIC_KEY = b"dkv cluster without a secret"
@@ -122,7 +125,10 @@ class _Side:
         self.peer: str | None = None
         """The identity of the other end; None until the handshake is complete."""
         self.peer_process_id = b""
-        """Empty for an older version. It is proven together with ``peer``."""
+        """The id of the process at the other end, which the handshake authenticates together with ``peer``.
+
+        It is empty if the other end runs an older dkv version that sends no process id.
+        """
         self.certificate: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the other end's certificate, if the link uses TLS."""
         self._cluster = cluster
@@ -234,7 +240,10 @@ def _message(kind: _Kind, payload: bytes) -> bytes:
 
 
 def _refused(reason: Refusal, text: str = "") -> HandshakeRefused:
-    """Return a refusal with a reply, for a peer that has shown that it speaks this protocol."""
+    """Build a ``HandshakeRefused`` error that includes a REFUSED message to send to the peer.
+
+    Use this only for a peer that has shown that it speaks this protocol.
+    """
     return HandshakeRefused(reason, reply=_message(_Kind.REFUSED, bytes([reason])), text=text)
 
 

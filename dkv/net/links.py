@@ -1,11 +1,13 @@
 """The two ends of a link, as asyncio protocols: ``Outbound`` sends frames, ``Inbound`` receives them.
 
-A link is a TCP connection that carries frames one way only, from the dialler to the acceptor. Invariant: what is sent
-on a link arrives in order and without a gap, or the link is closed. A full send queue therefore closes it.
+A link is a TCP connection that carries frames in one direction only, from the side that connected (the *dialler*) to
+the side that accepted. Invariant: the frames sent on a link arrive in order and without a gap, or the link is closed.
+So a full send queue closes the link.
 
-After the handshake the acceptor sends only acknowledgements, each a u64 count of all bytes received. It sends one at
-once when pinged (by an empty frame of ``LINK_GROUP``). A ping may wait behind a long queue, so it also sends one in
-each ping interval in which bytes arrive. They show the dialler that the peer is alive, and give the round-trip time.
+After the handshake the accepting side sends only acknowledgements, each a u64 count of all bytes received. It sends one
+at once when it receives a ping (an empty frame of ``LINK_GROUP``). A ping may wait behind a long queue, so it also
+sends one in each ping interval in which bytes arrive. The acknowledgements show the dialler that the peer is alive, and
+give it the round-trip time.
 """
 
 from __future__ import annotations
@@ -39,8 +41,10 @@ RTT_SAMPLES = 3
 
 FIRST_RECORD_BYTES = 1024
 LONG_WRITE_BYTES = 8 * FIRST_RECORD_BYTES
-"""With TLS, a long write begins with a short record, so that the receiver soon knows what is arriving. A full record
-takes half a second if four followers share 1 Mbit/s, and they would start an election meanwhile.
+"""The size above which a write on a TLS link starts with a short TLS record.
+
+The receiver can decrypt only complete records, so the short record lets it see early which message is arriving. A
+full-size record takes half a second if four followers share 1 Mbit/s, and they would start an election in that time.
 """
 
 ACK = struct.Struct(">Q")
@@ -116,7 +120,10 @@ class Link(asyncio.Protocol):
         return self._write_if_open
 
     def _write_if_open(self, data: bytes | memoryview) -> None:
-        """Write, and never raise: the callers are Raft's turn and the timer that pings all links."""
+        """Write to the transport unless it is closing. An error closes the connection, and is never raised.
+
+        An exception would interrupt the callers, which serve all links: the Raft loop and the ping timer.
+        """
         try:
             if not self._transport.is_closing():
                 self._transport.write(data)
@@ -162,10 +169,10 @@ class Link(asyncio.Protocol):
         return None
 
     def finish(self, why: str) -> None:
-        """Half-close the connection, so that the other side reads what remains and then closes it.
+        """Half-close the connection, so that the other side reads the remaining data and then closes it.
 
-        The caller or a timeout must limit that wait. A full close would not do: with unread acknowledgements it becomes
-        a TCP reset, which destroys data in flight.
+        The caller or a timeout must limit the wait for that. A full close is not used, because closing a socket with
+        unread acknowledgements causes a TCP reset, which destroys data in flight.
         """
         self.ended = self.ended or why
         if not self._transport.is_closing():
@@ -177,14 +184,18 @@ class Link(asyncio.Protocol):
         self._transport.abort()
 
     def discard(self, why: str) -> None:
-        """Like ``abort``, but also drop what the kernel has queued. Otherwise it would go on sending that."""
+        """Like ``abort``, but also discard the data in the socket's send buffer, which the OS would otherwise still
+        send.
+        """
         if not self._transport.is_closing():
             with suppress(OSError):
                 self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self.abort(why)
 
     def abort_abandoned(self, why: str) -> None:
-        """Abort a connection that the event loop has given up, for which uvloop never calls ``connection_lost``."""
+        """Abort a connection that the event loop has abandoned, and call ``connection_lost``, since uvloop
+        never will.
+        """
         self.abort(why)
         self.connection_lost(None)
 
@@ -255,7 +266,11 @@ class Outbound(Link):
         return self._pinged_at is not None
 
     def ping(self) -> None:
-        """Send a ping, or count an unanswered one and close a silent link. Call in each interval until the answer."""
+        """Send a ping. If the previous one is still unanswered, count this interval as silent instead.
+
+        The link is closed after ``silent_pings_max`` silent intervals. Call this once per ping interval until the
+        answer arrives.
+        """
         if self.ended is not None:
             return
         if self._pinged_at is None:
@@ -309,7 +324,10 @@ class Inbound(Link):
         self.received_bytes = 0
         self.received_frames = 0
         self.on_arriving: OnFrame = lambda peer, group, head: None
-        """Called with the head of an incomplete frame, whenever more of it has arrived."""
+        """The callback for a partly received frame, called each time more of that frame has arrived.
+
+        It receives the peer, the frame's group, and the first bytes of the frame's body.
+        """
         self._on_frame = on_frame
         self._acceptor = handshake
         self._decoder = FrameDecoder()
@@ -324,7 +342,9 @@ class Inbound(Link):
 
     @property
     def wanted(self) -> str:
-        """A sentence for the log: why a node of another cluster dials this one, and how to make it stop."""
+        """A log message that explains why a node of another cluster keeps connecting to this one, and how to
+        stop it.
+        """
         caller = self._acceptor.claimed
         cluster = self._acceptor.claimed_cluster
         return (
@@ -353,7 +373,7 @@ class Inbound(Link):
         self.on_arriving(self.peer, *head)
 
     def take(self, frames: Sequence[Frame]) -> None:
-        """Deliver the frames that some bytes have completed, if any, and acknowledge the bytes if that is due."""
+        """Deliver the newly completed frames, if there are any, and acknowledge the received bytes if an ack is due."""
         assert self.peer is not None, "frames were delivered before the handshake was complete"
         pinged = False
         for group, body in frames:

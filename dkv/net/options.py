@@ -19,44 +19,62 @@ class Options:
     """
 
     handshake_deadline_s: float = 3.0
-    """The timeout of a handshake. That is a thousand times its usual duration, yet an intruder cannot occupy one of the
-    ``pending_max`` places for long.
+    """The timeout of a handshake.
+
+    It is a thousand times the usual duration of a handshake. It is still short enough that an intruder cannot hold one
+    of the ``pending_max`` handshake slots for long.
     """
 
     connect_deadline_s: float = 3.0
-    """The timeout of a dial. It outlasts one lost SYN (1 s), but does not wait for the kernel's third try (7 s) after a
-    partition has healed.
+    """The timeout of one attempt to connect to a peer.
+
+    It is long enough to survive one lost SYN, which is resent after 1 s. It is short enough that, after a partition has
+    healed, the node does not wait for the operating system's third retransmission (7 s).
     """
 
     pending_max: int = 64
-    """The limit of inbound connections in their handshake. One more closes the oldest, so peers are not locked out."""
+    """The maximum number of inbound connections that are still in their handshake.
+
+    A further connection closes the oldest one, so that real peers cannot be locked out.
+    """
 
     inbound_max: int = 256
-    """The limit of peers with an inbound link: more than any cluster has, below the usual 1,024 descriptors."""
+    """The maximum number of peers with an inbound link.
+
+    It is larger than any cluster, and well below the usual limit of 1,024 file descriptors.
+    """
 
     backoff_min_s: float = 0.02
     backoff_max_s: float = 0.25
-    """The upper bounds of the random wait between two dials: ``backoff_min_s`` at first, doubling up to
-    ``backoff_max_s``. A node that comes back without its data listens for longer than that, so it is dialled before it
-    could found a cluster of its own (``dkv.node.founding``).
+    """The upper limit of the random wait between two attempts to connect to a peer.
+
+    The wait's bound starts at ``backoff_min_s``, and doubles up to this value. A node that restarts without its data
+    listens for longer than this before it may found a new cluster. So the members of its old cluster reach it first
+    (``dkv.node.founding``).
     """
 
     ping_interval_s: float = 0.5
     silent_pings_max: int = 6
-    """A link is closed and redialled if its receiver acknowledges nothing for ``silent_pings_max`` ping intervals (3
-    s). After a partition, a new connection is far quicker than the kernel's backed-off retransmissions. Only intervals
-    in which this process ran are counted, so a node that was itself paused does not blame its peers.
+    """The number of ping intervals without an acknowledgement (3 s) after which a link is closed and reconnected.
+
+    After a partition, a new connection works much sooner than the old one, whose TCP retransmissions have backed off.
+    Only intervals in which this process was running are counted, so a node that was itself paused does not close
+    healthy links.
     """
 
     watched_intervals: int = 3
-    """A link is pinged in this many intervals after it came up or carried a frame, and is *quiet* from then on. That
-    outlasts an idle follower's pause between two replies, and the election timeout that ends in its pre-votes.
+    """For how many ping intervals a link is pinged in every interval after it came up or carried a frame.
+
+    After that the link is *quiet*, and is pinged rarely. This period is longer than the pause between an idle
+    follower's replies. It is also longer than the election timeout, after which a follower sends pre-votes.
     """
 
     quiet_intervals: int = 16
     quiet_pings_max: int = 4
-    """A quiet link is pinged after ``quiet_intervals`` (8 s), and one interval has at most ``quiet_pings_max`` such
-    pings. So their cost is bounded, and a cut shows within 15 s among up to 90 nodes.
+    """The maximum number of idle (*quiet*) links that are pinged in one ping interval.
+
+    An idle link is due for a ping after ``quiet_intervals`` (8 s). The limit bounds the cost of these pings. A broken
+    link is still detected within 15 s in a cluster of up to 90 nodes.
     """
 
     close_deadline_s: float = 1.0

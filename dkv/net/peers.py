@@ -110,7 +110,10 @@ class Sender:
             self.dropped_frames += len(frames)
 
     def check_soon(self) -> None:
-        """Skip the rest of the back-off, or ping a quiet link, because the peer has dialled and may have restarted."""
+        """Check the link soon, because the peer has just connected to this node and may have restarted.
+
+        If the link is down, the rest of the back-off is skipped. If it is idle, it is pinged.
+        """
         self.idle_intervals = 0
         self._wake.set()
 
@@ -288,11 +291,14 @@ class Peers:
         self._cluster = cluster
         self._secret = secret
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
-        """Called at each dial that finds a node of another cluster at that peer's address."""
+        """Called each time a connection attempt finds a node of another cluster at this peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
         """A second callback for a link that has come up, called after each ``on_up``."""
         self.on_arriving: OnFrame = lambda node, group, head: None
-        """Called with the head of an incomplete frame, whenever more of it has arrived. Set it before ``start``."""
+        """The callback for a partly received frame, called each time more of it has arrived. Set it before ``start``.
+
+        It receives the peer, the frame's group, and the first bytes of the frame's body.
+        """
         self.on_caller: list[Callable[[NodeId], None]] = []
         """Called when any node, member or not, has dialled this one and passed the handshake."""
         self._on_up = on_up
@@ -369,7 +375,7 @@ class Peers:
         return sender is not None and sender.state is LinkState.UP
 
     def is_caller(self, node: NodeId) -> bool:
-        """Whether ``node`` has a sending link to this one, and so has passed the handshake."""
+        """Return whether ``node`` has an authenticated inbound link to this node."""
         return node in self._listener.inbound
 
     def measure(self) -> None:
@@ -378,13 +384,17 @@ class Peers:
             link.measure()
 
     def attend(self) -> None:
-        """Note that somebody looks at the links, so that quiet ones are pinged as often as their limit allows."""
+        """Ping idle links more often for a short time, because a caller is reading the links' status.
+
+        At most ``quiet_pings_max`` idle links are still pinged per interval.
+        """
         self._attended_intervals = self._options.watched_intervals
 
     def round_trips_s(self) -> dict[NodeId, Sequence[float]]:
         """Return the latest round-trip times to each peer to which a link is up.
 
-        Of a link that was not measured lately only the shortest is given, or one late answer would count for seconds.
+        For a link that was not measured recently, only the shortest of its times is returned. Otherwise one late answer
+        would make the link look slow for several seconds.
         """
         return {
             node: (min(link.round_trips_s),)

@@ -4,13 +4,15 @@ Everything sent or received passes through a *shaper*: a queue for one direction
 *straight* while it has no effect, and *cut* while it lets nothing through.
 
 Messages pass a shaper one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
-so a ping is repeated. Handshakes are only delayed. The links do not know message types; ``LinkFaults.name_of`` does.
-While a large message waits for bandwidth, its link shows signs of life, as the arriving bytes of a real link would.
+so a ping is repeated. Handshakes are only delayed. The links do not know message types; they get them from
+``LinkFaults.name_of``. While a large message waits for bandwidth, its link sends keep-alives, which stand in for the
+bytes that would keep arriving on a real link.
 
-The data waiting on a cut link are bounded as on any link: by the send queue's limit, and by unanswered pings. So a cut
-of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link. While the sending
-direction is cut, the other side is not told when the link ends. While the receiving direction is cut, the link does not
-read its socket, so the kernel buffers incoming data, and not even the end of the stream is seen.
+The data waiting on a cut link is bounded as on any link: by the send queue's limit, and by the limit on unanswered
+pings. So a cut of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link. While
+the sending direction is cut, the other side is not notified when the link ends. While the receiving direction is cut,
+the link does not read its socket. The operating system then buffers incoming data, and even the end of the stream goes
+unnoticed.
 """
 
 from __future__ import annotations
@@ -30,8 +32,9 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import contained
 
 READ_AHEAD_BYTES = 8 * 1024 * 1024
-"""How many bytes a slow receiving shaper may hold before reading pauses and TCP holds the rest. It equals Raft's
-default window of unacknowledged entries (``window_bytes``).
+"""How many received bytes a link with injected delays may queue before it stops reading from its socket.
+
+TCP then holds back the rest. The value equals Raft's default window of unacknowledged entries (``window_bytes``).
 """
 
 _FRAME_BYTES = 12
@@ -39,10 +42,13 @@ _FRAME_BYTES = 12
 
 
 class Shapers:
-    """The sending and the receiving shaper of one link to one peer."""
+    """The two delay queues (``Shaper``) that inject faults into the sending and receiving direction of one link."""
 
     def __init__(self, faults: LinkFaults, peer: str, changed: Callable[[], None]) -> None:
-        """``peer`` is an identity. ``changed`` is called when the fault rules have changed."""
+        """Create the two delay queues for the node with the identity ``peer``.
+
+        ``changed`` is called whenever the fault rules have changed.
+        """
         self.name = name_in(peer)
         self.send = faults.shaper(self.name, Direction.SEND)
         self.receive = faults.shaper(self.name, Direction.RECEIVE)
@@ -57,14 +63,19 @@ class Shapers:
 
 
 class _Shaped(Link):
-    """The base of both ends with faults. ``_shapers`` is None before the peer is known, and once the link has ended."""
+    """The base class of both ends of a link with injected faults.
+
+    ``_shapers`` holds the delay queues. It is None before the peer is known, and after the link has ended.
+    """
 
     _faults: LinkFaults
     _shapers: Shapers | None = None
     _paused = False
     _gone = False
-    """Whether nothing may be written any more. Either the transport has closed and the receiving shaper is delaying
-    that news, or the link was aborted during a cut and its transport stays open until the cut heals.
+    """Whether writing to the transport is no longer allowed.
+
+    There are two cases. The transport may have closed, while an injected delay postpones the report of that. Or the
+    link was aborted during an injected cut, and its transport stays open until the cut ends.
     """
 
     _finished = False
@@ -84,7 +95,9 @@ class _Shaped(Link):
         return shapers
 
     def _update_reading(self) -> None:
-        """Pause reading while the receiving shaper is cut or holds too much, and resume it otherwise."""
+        """Pause reading from the socket while an injected cut blocks receiving, or too much data is queued. Else
+        resume.
+        """
         shapers = self._shapers
         if shapers is None or self._transport.is_closing():
             return
@@ -230,7 +243,7 @@ class ShapedOutbound(_Shaped, Outbound):
         self._shapers.send.put(self._write_ping, len(PING), Kind.SIGN)
 
     def _write_sign(self, ping: bytes) -> None:
-        """Ask for an acknowledgement that measures no round trip."""
+        """Write a keep-alive ping to the socket. The peer acknowledges it, but no round-trip time is measured."""
         self._wire(ping)
         self.sent_bytes += len(ping)
 
@@ -252,7 +265,10 @@ class ShapedOutbound(_Shaped, Outbound):
 
 
 class ShapedInbound(_Shaped, Inbound):
-    """``Inbound`` with injected faults. They apply once the other side has named itself, even before the proof."""
+    """``Inbound`` with injected faults.
+
+    The faults apply as soon as the other side has stated its identity in the handshake, even before it has proven it.
+    """
 
     def __init__(
         self,

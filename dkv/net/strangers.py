@@ -1,7 +1,7 @@
-"""Handshakes with nodes of other clusters, for a node that has no cluster yet or is in doubt about its own.
+"""Handshakes with nodes of other clusters, for a node that has no cluster yet or must verify its own.
 
-Neither function makes a link. ``callers`` finds out which nodes have dialled this one, before it founds a cluster.
-``prove`` checks that a node belongs to a given cluster and knows the secret.
+Neither function establishes a lasting link. ``callers`` finds out which nodes have connected to this one, before it
+founds a cluster. ``prove`` checks that a node belongs to a given cluster and knows the secret.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from dkv.runtime.connection_errors import contained
 from dkv.runtime.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
-"""The timeout for a caller's first message. A real node has sent it long before its connection is accepted."""
+"""The timeout for the first handshake message of a connecting node.
+
+A real node has sent that message long before its connection is accepted.
+"""
 
 
 async def callers(listener: socket.socket, me: str, tls: Certificates | None = None) -> dict[str, str]:

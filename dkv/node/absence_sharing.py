@@ -1,6 +1,7 @@
-"""Sends the leader's ``Absences`` to its followers, so that a change of leader does not delay a removal.
+"""Sends the followers the leader's record of how long each member has been unreachable (``Absences``).
 
-Nothing is sent while no member is missing. Older versions answer that they do not know the request.
+A new leader can then continue from that record, so a change of leader does not delay the removal of a dead member.
+Nothing is sent while no member is missing. Older dkv versions answer that they do not support the request.
 """
 
 from __future__ import annotations
@@ -15,18 +16,23 @@ from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes
 
 INTERVAL_S: Final = 1.0
-"""The pause between two rounds, and the timeout of one. Several may fail within ``absences.VALID_S``."""
+"""The pause between two rounds of sending the list of missing members to the followers, and each round's timeout.
+
+It is short enough that several rounds may fail before the followers' copy expires (``absences.VALID_S``).
+"""
 
 
 class MissingMembers(Request, frozen=True):
-    """Says how long the leader of ``term`` has missed each member."""
+    """A message in which the leader of ``term`` reports for how long each missing member has been unreachable."""
 
     term: int
     durations_s: dict[NodeId, float]
 
 
 class AbsenceSharing:
-    """Runs at every node that has ``--cluster-size``."""
+    """Shares the leader's record of missing members with the followers. It runs on each node with
+    ``--cluster-size``.
+    """
 
     def __init__(self, absences: Absences, routing: Routing) -> None:
         self._absences = absences

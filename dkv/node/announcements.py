@@ -1,4 +1,4 @@
-"""The lines of JSON on standard output by which a node tells the program that started it how far it is."""
+"""The JSON lines that a node writes to standard output to report its progress to the program that started it."""
 
 from __future__ import annotations
 

@@ -31,8 +31,8 @@ log = logging.getLogger(__name__)
 class Renewal:
     """Calls ``load`` once at construction, and again whenever the contents of ``files`` have changed.
 
-    While ``load`` raises ``StartupError`` it is retried at each poll, because a certificate that is not valid yet will
-    become valid. ``problem`` then says why the new files are not used.
+    As long as ``load`` raises ``StartupError``, it is retried at each poll even if the files are unchanged, because a
+    certificate that is not valid yet may become valid. Meanwhile ``problem`` says why the new files are not used.
     """
 
     def __init__(self, files: Sequence[Path], load: Callable[[], None]) -> None:
@@ -100,12 +100,17 @@ class Credentials:
         )
 
     def hurry(self, why: str) -> None:
-        """Have ``follow`` reload at once, and log the result. ``why`` names the signal."""
+        """Make the ``follow`` loop reload the credential files at once, and log the result. ``why`` is the signal's
+        name.
+        """
         self._asked_by = why
         self._is_asked.set()
 
     async def follow(self, reloading: Callable[[], AbstractContextManager[None]]) -> None:
-        """Poll the files until cancelled. A reload that ``hurry`` has asked for runs within ``reloading()``."""
+        """Poll the certificate and token files for changes until cancelled.
+
+        A reload that was requested with ``hurry`` runs inside the context manager that ``reloading()`` returns.
+        """
         renewals = [each for each in (self._tokens, self._tls) if each is not None]
         while True:
             with suppress(TimeoutError):

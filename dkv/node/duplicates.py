@@ -1,15 +1,17 @@
-"""Keeps a *duplicate*, a process that runs on a copy of a running node's data directory, away from the cluster.
+"""Detects that this process is a *duplicate*: it runs on a copy of a running node's data directory.
 
-Before a node gossips or dials a peer, it tries a handshake at its own recorded Raft address. If another process proves
-the same identity there, this one is the duplicate. It keeps running, but only reports itself to the original. If it
-exited, a supervisor would restart it until the original happened to be down, and it would then vote with old data.
+Before a node gossips or connects to a peer, it tries a handshake at its own recorded Raft address. If another process
+(the *original*) proves the same identity there, this process is the duplicate. A duplicate keeps running, but stays out
+of the cluster and only reports itself to the original. If it exited, a supervisor would restart it until the original
+happened to be down, and it would then vote with old data.
 
-A copy from before a move of the node has an outdated address on record. So until a leader contacts it, a node also asks
-its peers where they reach its identity, and tries a handshake there. Even if the original is down, a peer that has
-recorded the move (``dkv.cluster.moves``) shows that this process is a copy. That peer must pass a handshake too.
+A copy made before the node moved to another address has an outdated address on record. So until a leader contacts it, a
+node also asks its peers which address they have for its identity, and tries a handshake there. Even if the original is
+down, a peer that has recorded the move (``dkv.cluster.moves``) shows that this process is a copy. That peer must pass a
+handshake too.
 
-The handshake is made as ``NAME.duplicate.RANDOM.ADDRESS``, which displaces no link, also at older versions. Duplicates
-that this check misses are refused by their peers (``dkv.net.door``).
+These handshakes use the identity ``NAME.duplicate.RANDOM.ADDRESS``, so they never replace an existing link, not even on
+older dkv versions. Duplicates that this check misses are refused by their peers (``dkv.net.door``).
 """
 
 from __future__ import annotations
@@ -30,38 +32,51 @@ from dkv.net.handshake import NAME_BYTES_MAX, HandshakeRefused
 from dkv.runtime.clock import Clock
 
 PROBE_S: Final = 2.0
-"""The timeout of a handshake, enough for TLS between continents. A start takes that much longer if the node has moved,
-and its old address is silent.
+"""The timeout of a handshake that checks whether another process runs under this node's identity.
+
+It is long enough for TLS between continents. If the node has moved and its old address does not respond, its start is
+delayed by this time.
 """
 
 OWN_ADDRESS_PROBE_S: Final = 0.05
-"""How long a start waits for a handshake at the address that this process advertises, which is enough on a local
-network. A TCP proxy there may hold the connection until this very process listens. The handshake is repeated then.
+"""The timeout at startup for checking whether another process already answers at this node's own address.
+
+The value is enough on a local network. It is short because a TCP proxy at that address may keep the connection waiting
+until this process itself listens. After a timeout, the check is repeated later.
 """
 
 RETRY_S: Final = 1.0
-"""The pause before each later search. A node that has only restarted hears its leader sooner, and asks no peer."""
+"""The pause before each repeated search for another process that runs under this node's identity.
+
+A node that has merely restarted is contacted by its leader sooner than this, and so never has to ask its peers.
+"""
 
 ASKED_MAX: Final = 3
-"""How many peers are asked in one search."""
+"""How many peers are asked for this node's recorded address in one search for a process with the same identity."""
 
 REPORT_INTERVAL_S: Final = 4.0
 REPORT_VALID_S: Final = 3 * REPORT_INTERVAL_S
 REPORTS_MAX: Final = 16
-"""An original names at most this many duplicates."""
+"""The maximum number of duplicates (processes on copies of its data directory) that a node remembers and reports."""
 
 _DUPLICATE: Final = ".duplicate."
 
 
 class Original(NamedTuple):
-    """The node of which this process is a duplicate: its Raft address, and whether it has answered there."""
+    """The real node whose data directory this process runs on a copy of.
+
+    ``raft`` is that node's Raft address. ``has_answered`` says whether it has answered a handshake there.
+    """
 
     raft: str
     has_answered: bool = True
 
 
 class DuplicateCheck:
-    """Finds out whether this process is a duplicate, and collects the reports of its own duplicates."""
+    """Checks whether this process is a *duplicate*, which runs on a copy of another running node's data directory.
+
+    It also collects the reports that duplicates of this node send to it.
+    """
 
     def __init__(
         self,
@@ -73,7 +88,10 @@ class DuplicateCheck:
         call: Call,
         clock: Clock,
     ) -> None:
-        """``hints`` are the members of the last run, with this node's recorded address. ``moves`` is its own count."""
+        """Set up the check. ``moves`` is how often this node has changed its address, by its own records.
+
+        ``hints`` is the member list saved in the node's last run, which includes this node's recorded address.
+        """
         self._recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
         self.members: Callable[[], Sequence[MemberInfo]] = lambda: hints
         """Returns the members to ask. Once gossip runs, the node supplies newer addresses here."""
@@ -93,15 +111,26 @@ class DuplicateCheck:
         self._reported_at: dict[str, float] = {}
 
     async def find_at_start(self) -> Original | None:
-        """Return the original if it answers at the recorded one. ``find_later`` must follow."""
+        """Return the ``Original`` if another process with this node's identity answers at the node's recorded address.
+
+        This is the fast check at startup. If it returns None, the caller must also run ``find_later``.
+        """
         return await self._probe(self._recorded, PROBE_S if self._has_moved else OWN_ADDRESS_PROBE_S)
 
     async def find_anywhere(self) -> Original | None:
-        """Return the original if it answers at the recorded one, or if the peers know where it has moved."""
+        """Search for another process with this node's identity, at the node's recorded address and by asking the peers.
+
+        Returns the ``Original`` if it answers, or if the peers know that the node has moved to another address.
+        Otherwise returns None.
+        """
         return await self._probe(self._recorded) or await self._probe_listed()
 
     async def find_later(self, is_accepted: Callable[[], bool]) -> Original | None:
-        """Keep looking until the cluster has accepted this node at its address: the original may be cut off from it."""
+        """Keep searching for another process with this node's identity, until ``is_accepted()`` is true.
+
+        ``is_accepted`` returns whether the cluster has accepted this node at its current address; the result is then
+        None. The search is repeated because the other process may be temporarily unreachable from this one.
+        """
         found = await self._probe(self._recorded) if self._has_timed_out else None
         while found is None:
             await asyncio.sleep(RETRY_S)
@@ -111,7 +140,9 @@ class DuplicateCheck:
         return found
 
     async def keep_reporting(self, original: str) -> None:
-        """As a duplicate, repeat the handshake until cancelled."""
+        """Keep reporting this duplicate process to the real node at ``original``, by repeated handshakes, until
+        cancelled.
+        """
         while True:
             await asyncio.sleep(REPORT_INTERVAL_S)
             await self._probe(original)
@@ -133,7 +164,11 @@ class DuplicateCheck:
         return True
 
     async def _probe_listed(self) -> Original | None:
-        """Ask some peers about this node. Probe the address that they list, if it is a third one. They take turns."""
+        """Ask a few peers which address they have for this node, and return the ``Original`` found that way, or None.
+
+        A listed address is probed if it is neither this process's address nor the one in its data directory. Successive
+        calls ask different peers in rotation.
+        """
         peers = self._peers()
         first = self._asked_count % max(1, len(peers))
         asked = [*peers[first:], *peers[:first]][:ASKED_MAX]
@@ -152,7 +187,7 @@ class DuplicateCheck:
         return None
 
     async def recorded_moves(self) -> list[Move]:
-        """Return this node's last move, as each peer that answers has recorded it."""
+        """Ask all peers for their record of this node's last change of address, and return the records received."""
         answers = await asyncio.gather(*map(self._listed_by, self._peers()))
         return [listed.last_move for listed in answers if listed is not None and listed.last_move is not None]
 
@@ -168,7 +203,11 @@ class DuplicateCheck:
         return next((member for member in members if member.identity == self._me.identity), None)
 
     def called_by(self, caller: str) -> None:
-        """Note a peer that has passed the handshake."""
+        """Handle an inbound connection that has passed the handshake under the identity ``caller``.
+
+        If it is this process's own probe, record that the probe has reached this process itself. If it comes from a
+        duplicate of this node, record that duplicate's address.
+        """
         if caller == self._caller.identity:  # The address is another name of this host, or a proxy for it.
             self._has_reached_itself = True
         elif caller.startswith(self._me.name + _DUPLICATE):
@@ -177,5 +216,5 @@ class DuplicateCheck:
             self._reported_at[address] = self._clock.now()
 
     def duplicates(self) -> list[str]:
-        """Return the REST addresses that this node's duplicates advertise."""
+        """Return the REST addresses of the processes that recently reported running on a copy of this node's data."""
         return sorted(address for address, at in self._reported_at.items() if self._clock.now() - at < REPORT_VALID_S)

@@ -1,6 +1,7 @@
-"""Keeps a node that has just joined unready until every group can lose a host. ``dkv.placement.redundancy`` decides.
+"""Keeps a node that has just joined unready until every Raft group can survive the loss of one host.
 
-Invariant: the wait ends once and for all, so a node that serves never turns unready because of it.
+``dkv.placement.redundancy`` makes the decision. Invariant: once the wait has ended it never starts again, so it cannot
+make a serving node unready.
 """
 
 from __future__ import annotations
@@ -20,16 +21,26 @@ from dkv.sharding.wiring import Sharding
 POLL_INTERVAL_S: Final = 0.25
 
 REPORT_TIMEOUT_S: Final = 3.0
-"""As long as a link may be silent. On a slow link, a report waits behind the data that is being moved."""
+"""The timeout for a peer's ``NodeReport``. It equals the time for which a link may be silent before it is closed.
+
+It is this long because on a slow link a report waits behind the data that is being moved.
+"""
 
 DETECTION_S: Final = 40.0
-"""Added to the time after which a surplus voter is removed, which begins only when gossip has declared it failed."""
+"""The time allowed for gossip to declare a dead voter failed.
+
+The delay before a surplus voter is removed starts only after that. A new node waits for the sum of both times before it
+concludes that the cluster's repair is making no progress.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class FirstReadiness:
-    """``waiting_for`` is the text for ``/readyz``, and is empty once ``run`` has returned."""
+    """Keeps a newly joined node unready until the cluster can survive the loss of one host.
+
+    ``waiting_for`` is the reason that ``/readyz`` shows. It is empty once ``run`` has returned.
+    """
 
     def __init__(self, sharding: Sharding, size: int, remove_surplus_after_s: float) -> None:
         self._startup = sharding.startup

@@ -1,12 +1,13 @@
 """Keeps a node that has lost its data from founding a second cluster while its original cluster still runs.
 
-The check runs before the node founds a cluster, and then for as long as it is alone in that cluster. The original
-cluster makes itself known: one of its members dials this node's Raft address, is refused as belonging to another
-cluster, and then contacts this node by gossip (``Membership.on_foreign_peer``). ``dkv.cluster.precedence`` decides
-whether this node joins that cluster.
+The check runs before the node founds a cluster, and then for as long as it is the only member of that cluster. The
+original cluster is detected as follows. One of its members connects to this node's Raft address, is refused as
+belonging to another cluster, and then contacts this node by gossip (``Membership.on_foreign_peer``).
+``dkv.cluster.precedence`` decides whether this node joins that cluster.
 
-Invariant: gossip only supplies the addresses to ask. The decision rests on the answer of the other cluster's leader,
-which must first prove by a handshake at its Raft address that it belongs to that cluster and knows our secret.
+Invariant: gossip only supplies the addresses to ask. The decision is based on the answer of the other cluster's leader.
+That leader must first prove, by a handshake at its Raft address, that it belongs to that cluster and knows this node's
+secret.
 """
 
 from __future__ import annotations
@@ -30,29 +31,32 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 LISTENING_S = Options().backoff_max_s + 0.15
-"""How long a node listens at its Raft address before it may found a cluster: the longest wait between two dials of a
-member, and some time for a busy or distant one. The imports count towards it, but a fast machine ends them sooner.
+"""How long a node listens at its Raft address for members of an existing cluster before it may found a new one.
+
+It is the longest wait between two connection attempts of a member, plus a margin for a busy or distant member. The time
+that the node spends importing Python modules counts towards it, but on a fast machine the imports take less than this.
 """
 
 CALL_S = 3.0
 """The timeout for one request to the other cluster. A healthy cluster answers in milliseconds."""
 
 INTRODUCTION_S = 5.0
-"""How long a starting node waits for the nodes that dialled its Raft address to appear in gossip as well.
+"""How long a starting node waits for the nodes that connected to its Raft address to appear in gossip as well.
 
-They normally appear within milliseconds. Older versions make contact only now and then, and a node with another gossip
-key or label never does, so the wait must be bounded.
+They normally appear within milliseconds. The wait must be bounded, because older dkv versions make gossip contact only
+occasionally, and a node with another gossip key or label never does.
 """
 
 POLL_INTERVAL_S = 0.1
-"""The polling interval during ``INTRODUCTION_S``."""
+"""How often a starting node checks gossip for an existing cluster during the first ``INTRODUCTION_S`` seconds."""
 
 WATCH_S = 1.0
-"""The polling interval after ``INTRODUCTION_S``, and while the node serves."""
+"""How often a node checks gossip for an existing cluster after ``INTRODUCTION_S`` has passed, and while it serves."""
 
 SETTLED_S = 30.0
 """How long a serving node waits before it asks another cluster again, after it has decided not to join that cluster.
-Two clusters may share their gossip permanently.
+
+The pause is long because two separate clusters may permanently share one gossip network.
 """
 
 Prove = Callable[[str, str, str], Awaitable[None]]
@@ -176,7 +180,10 @@ class OlderClusterFinder:
 
 
 async def warn_of_founding_anew(me: str, gossip: Gossip, voters: Callable[[], Sequence[str]]) -> None:
-    """Warn once that a node without ``--join`` may found a second cluster, as soon as its own has other voters."""
+    """Once the cluster has other voters, log one warning that this node was started without ``--join``.
+
+    Such a node may found a second cluster if it loses its data.
+    """
     while len(voters()) < 2:  # noqa: ASYNC110 - nothing depends on how soon it warns
         await asyncio.sleep(WATCH_S)
     others = {name_in(voter) for voter in voters()} - {me}

@@ -1,8 +1,8 @@
-"""Decides when the memory that a node has freed goes back to the system. Does no I/O.
+"""Decides when a node returns its freed memory to the operating system. Does no I/O.
 
-The C library keeps freed memory for later use, which is right for a log that grows and is trimmed in turn. Returning it
-holds up all allocations for a moment, and each page costs a fault at its next use. So it is returned only when much of
-it stays unused, as after a large deletion, or when the node is near the end of its memory.
+The C library keeps freed memory for reuse, which suits a log that repeatedly grows and is trimmed. Returning the memory
+blocks all allocations for a moment, and each returned page costs a page fault at its next use. So memory is returned
+only if much of it stays unused, as after a large deletion, or if the node is close to running out of memory.
 """
 
 from __future__ import annotations
@@ -12,25 +12,43 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 FREED_BYTES_MIN: Final = 32 * 1024 * 1024
-"""Less than this is within the error of the parts' estimates."""
+"""The minimum amount of freed memory that is worth returning to the operating system.
+
+A smaller amount is within the error of the node's estimates of its memory use.
+"""
 
 UNUSED_S: Final = 10.0
-"""A busy node with few keys has used its freed memory again within this time."""
+"""How long freed memory must stay unused before it is returned to the operating system.
+
+A busy node with few keys reuses its freed memory within this time.
+"""
 
 SHORT_SHARE: Final = 0.75
-"""Beyond this share of its memory a node does not wait, since Python cannot put small objects into freed blocks."""
+"""The fraction of its memory above which a node returns freed memory to the operating system without waiting.
+
+It cannot count on reusing that memory, because Python cannot put small objects into the freed blocks.
+"""
 
 LONG_PAUSE_BYTES: Final = 768 * 1024 * 1024
-"""A process of this size may pause for 0.2 s, a third of the election timeout; one of 3 GB took up to 0.8 s. Unless
-memory is short, a leader postpones such a pause for as long as it leads.
+"""The process size from which returning freed memory to the operating system counts as a long pause.
+
+A process of this size may pause for 0.2 s, which is a third of the election timeout. A process of 3 GB paused for up to
+0.8 s. Unless memory is low, a leader postpones such a pause for as long as it leads.
 """
 
 STAGGER_S: Final = 5.0
-"""Followers make long pauses this far apart. They free memory at the same time, and the leader needs a majority."""
+"""The interval between the long pauses in which different followers return memory to the operating system.
+
+All followers free memory at the same time, but the leader needs a majority of them to stay responsive.
+"""
 
 
 class FreedMemory:
-    """Follows the *excess*: the resident memory that no part accounts for. Its growth is taken for freed memory."""
+    """Decides when to return freed memory to the operating system.
+
+    It tracks the *excess*: resident memory minus the memory that the node's components are known to use. Any growth of
+    the excess is assumed to be freed memory.
+    """
 
     def __init__(self, memory_bytes: int) -> None:
         self._short_bytes = SHORT_SHARE * memory_bytes
@@ -40,9 +58,11 @@ class FreedMemory:
     def should_return(
         self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int, rank: int | None = 0
     ) -> bool:
-        """Note a measurement, unless ``resident_bytes`` is 0 for unknown. After True, ``returned`` must follow.
+        """Record a memory measurement, and return whether freed memory should be returned to the operating system now.
 
-        ``rank`` is the node's place among the voters, or None at a leader.
+        A ``resident_bytes`` of 0 means unknown, and is ignored. ``rank`` is the node's position among the sorted
+        voters, which staggers their pauses. It is None for a leader. After a result of True, the caller must call
+        ``returned``.
         """
         if not resident_bytes:
             return False
@@ -65,6 +85,9 @@ class FreedMemory:
         return now >= self._due + rank * STAGGER_S
 
     def returned(self, resident_bytes: int, used_bytes: int) -> None:
-        """Note the excess that could not be returned, and is not tried again."""
+        """Record the memory use after freed memory was returned to the operating system.
+
+        The resident memory that is still unaccounted for becomes the new baseline, so it causes no further attempt.
+        """
         self._least_excess_bytes = resident_bytes - used_bytes
         self._due = NEVER

@@ -24,9 +24,9 @@ log = logging.getLogger(__name__)
 
 
 def order_of(groups: Groups | None, replicas: int | None, table: Table) -> SettingsOrder | None:
-    """Return the change of settings that the flags call for, or None if there is none.
+    """Return the change of the sharding settings that ``--groups`` and ``--replicas`` require, or None.
 
-    Flags never undo what an operator has set since, or each new leader might change the cluster back.
+    The flags never undo a change that an operator made later. Otherwise each new leader might change the cluster back.
     """
     if groups is None or groups == 1:
         return None

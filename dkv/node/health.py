@@ -20,8 +20,9 @@ from dkv.runtime.metrics import GroupFigures
 from dkv.slots import HOME, SLOTS
 
 SLOW_COMMIT_S: Final = 1.0
-"""The duration of a disk commit at which ``disk_slow`` is reported. Followers consider a leader dead if it is blocked
-for that long.
+"""The duration of a disk commit from which the health problem ``disk_slow`` is reported.
+
+Followers consider a leader dead if it is blocked for that long.
 """
 
 FILES_SHARE: Final = 0.95
@@ -34,8 +35,10 @@ time to delete keys or to add memory.
 
 RENEWAL_S: Final = 14 * 86_400
 RENEWAL_SHARE: Final = 0.2
-"""``certificate_expiring`` is reported when the time left is less than both ``RENEWAL_S`` and ``RENEWAL_SHARE`` of the
-certificate's lifetime. Tools that renew automatically do so earlier, even for certificates that last only a day.
+"""The fraction of a certificate's lifetime below which the remaining validity triggers ``certificate_expiring``.
+
+The remaining validity must also be less than ``RENEWAL_S``. Tools that renew certificates automatically do so earlier
+than that, even for certificates that last only a day.
 """
 
 CODES: Final = (
@@ -64,7 +67,10 @@ CODES: Final = (
     "few_files",
     "log_blocked",
 )
-"""All trouble codes. Each always has a metrics series, so that a query can tell "no trouble" from "no data"."""
+"""The codes of all health problems.
+
+Each code always has a metrics series, so that a query can distinguish "no problem" from "no data".
+"""
 
 NO_VOTE: Final = {Role.LEARNER: "has no vote yet", Role.REMOVED: "was removed from the cluster"}
 
@@ -100,22 +106,24 @@ class Certificate(NamedTuple):
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts about a node at one moment from which ``troubles`` are derived.
+    """The facts about a node at one moment, from which ``troubles`` derives its health problems.
 
-    ``room``: which kinds of write the disk still has space for.
-    ``snapshots``: for each snapshot that the node is receiving, the bytes that have arrived and its size, or zeros.
-    ``slow_commit_s``: the duration of a recent disk commit, if it was slow.
-    ``files`` and ``files_max``: the open file descriptors and their limit, which is 0 if there is none.
+    ``room`` says which kinds of write the disk still has space for. ``snapshots`` holds, for each snapshot that the
+    node is receiving, the bytes received and the total size, or zeros. ``slow_commit_s`` is the duration of a recent
+    disk commit, if it was slow. ``files`` is the number of open file descriptors, and ``files_max`` is their limit, or
+    0 if there is no limit.
     """
 
     name: str
     yields_because: str = ""
-    """Why this restored node refuses requests, if it does."""
+    """The reason why this node, which was restored from a backup, refuses requests. Empty if it does not
+    refuse them.
+    """
     duplicates: Sequence[tuple[str, str]] = ()
     """The identity and address of each process that runs on a copy of a running member's directory."""
     room: Room = Room.ALL
     room_advice: str = ""
-    """A sentence that names files which may be deleted, if there are any."""
+    """Advice for the operator that names files which may be deleted to free disk space. Empty if there are none."""
     role: Role = Role.FOLLOWER
     has_leader: bool = True
     snapshots: Sequence[tuple[int, int]] = ()
@@ -138,12 +146,15 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def damaged(name: str, what: str, waiting_for: str) -> Trouble:
-    """Return the trouble of a damaged node that waits to rejoin. Such a node reports no other."""
+    """Return the health problem of a node that has corrupt data and waits to rejoin. It reports no other problem."""
     return Trouble("damaged", f"{name} is damaged ({what}), and waits to rejoin: {waiting_for}", "started")
 
 
 def duplicate(name: str, original: str) -> Trouble:
-    """Return the trouble of a process that is a duplicate of the node at ``original``. It reports no other."""
+    """Return the health problem of a process that runs on a copy of the data directory of the node at ``original``.
+
+    Such a process reports no other problem.
+    """
     text = (
         f"this process runs on a copy of the data directory of {name}, which answered at {original}, so it serves "
         "nothing. Stop it, and never start the copy again. To use its data, run: dkv restore COPY --data-dir NEW_DIR"
@@ -152,7 +163,10 @@ def duplicate(name: str, original: str) -> Trouble:
 
 
 def left_behind(name: str, moved_to: str) -> Trouble:
-    """Return the trouble of a process that runs on the directory from before its node's move. It reports no other."""
+    """Return the health problem of a process that runs on an old copy of a data directory whose node has since moved.
+
+    ``moved_to`` is the node's new address. Such a process reports no other problem.
+    """
     text = (
         f"this process runs on a copy of the data directory from before {name} moved to {moved_to}. It may lack "
         f"acknowledged writes, so it serves nothing. Stop it, and never start the copy again. Start {name} on the "
@@ -162,7 +176,7 @@ def left_behind(name: str, moved_to: str) -> Trouble:
 
 
 def troubles(node: Condition) -> list[Trouble]:
-    """Return the node's troubles, the worst first."""
+    """Return the node's health problems, the most severe first."""
     return list(_troubles(node))
 
 

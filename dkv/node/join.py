@@ -71,8 +71,9 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
 def awaited(views: Iterable[MemberView], initial_members: Sequence[str]) -> list[str] | None:
     """Return the names of the nodes that must appear in gossip before the first initial member may found the cluster.
 
-    Returns None if a cluster already runs. The founder waits for all initial members, and for any failed member of an
-    existing cluster. A majority is not enough, because any missing node may hold the only remaining copy of the data.
+    Returns None if a cluster is already running. The founding node waits for all initial members, and for any failed
+    member of an existing cluster. A majority is not enough, because any missing node may hold the only remaining copy
+    of the data.
     """
     nodes = sightings(views)
     if any(node.cluster and node.is_alive for node in nodes):
@@ -106,12 +107,12 @@ RETRY_S = 0.25
 """The pause between two rounds of join requests. An election takes about a second."""
 
 POLLS_PER_RETRY = 10
-"""How often a joiner looks, during that pause, whether gossip has found a cluster or its vote has arrived."""
+"""How many times per ``RETRY_S`` pause a joining node checks whether gossip has found a cluster, or it is a voter."""
 
 COMPLAIN_S = 5.0
 """The first interval between the warnings that a node logs while it waits to join or found a cluster."""
 COMPLAIN_S_MAX = 60.0
-"""The interval doubles each time, up to this."""
+"""The maximum interval between a waiting node's warnings. The interval starts at ``COMPLAIN_S`` and doubles."""
 
 REFUSED_MAX = 20
 """The number of refused join requests after which the start fails, which takes 5 s. A refusal may be temporary: another
@@ -122,7 +123,10 @@ LOST_S = 10.0
 """How long a node goes without a leader before it asks the other members whether it is still a member."""
 
 NEWER_MEMBERS_MAX = 3
-"""How many members that only gossip knows are asked that too. One that serves is enough."""
+"""How many nodes known only from gossip a leaderless node asks whether it is still a member of the cluster.
+
+They are asked in addition to the members that it has on record. One node that is serving is enough for an answer.
+"""
 
 ASK_AGAIN_S = 2.0
 """How long a restarted node goes without a leader before it reports its new address, if it has one."""
@@ -136,7 +140,7 @@ log = logging.getLogger(__name__)
 
 
 class _Warnings:
-    """Logs what a start is waiting for, at growing intervals."""
+    """Logs warnings, at growing intervals, that say what a starting node is waiting for."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -180,10 +184,12 @@ class Joiner:
         return missing is not None
 
     async def join(self, *, returns: bool = False) -> Identity:
-        """Ask to join until admitted, and return the identity to store. For a node with an empty data directory.
+        """Request to join the cluster until admitted, and return the identity to store. The data directory must be
+        empty.
 
-        ``returns`` is True for a former member. Such a node retries after any number of refusals, since the name is its
-        own and another membership change may take long. Raises ``StartupError`` when the node gives up.
+        ``returns`` is True if this node is a former member. Such a node retries after any number of refusals, because
+        the name belongs to it and another membership change may take a long time. Raises ``StartupError`` when the node
+        gives up.
         """
         answer = await self._ask_until_let_in(returns)
         self.feature_level = answer.feature_level
@@ -305,9 +311,10 @@ class Joiner:
                 log.info("the join request to %s has not succeeded yet: %s", member.name, error)
 
     async def _is_listed(self, components: Components) -> bool | None:
-        """Return whether this node is a member, or None if no other member has a list that it can confirm.
+        """Ask the other members whether this node is still a member of the cluster.
 
-        False means that this node was removed while it was unreachable.
+        False means that this node was removed while it was unreachable. None means that no other member could confirm
+        that its member list is current.
         """
         for member in self._possible_members(components):
             try:
@@ -320,7 +327,10 @@ class Joiner:
         return None
 
     def _possible_members(self, components: Components) -> list[MemberInfo]:
-        """Return the other members that this node knows, and then some from gossip: all known ones may have left."""
+        """Return the nodes to ask about this node's membership: the other known members, then a few found by gossip.
+
+        The nodes from gossip are needed because all members that this node knows may have left the cluster.
+        """
         known = components.directory.members()
         identities = {self._me.identity, *(member.identity for member in known)}
         alive = [each for each in sightings(self._gossip.members()) if each.is_alive]

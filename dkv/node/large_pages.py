@@ -15,8 +15,10 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 KEYS_MIN = 50_000
-"""The number of keys at which the heap is first moved. They take 15 MiB of memory, and below that the TLB suffices. A
-few large values would gain nothing, and the move delays the node's other use of memory.
+"""The number of keys at which the heap is first moved into huge pages.
+
+That many keys take 15 MiB, and for less memory the TLB is large enough. The threshold counts keys, not bytes, because a
+few large values would gain nothing, and the move delays the node's other memory operations.
 """
 
 Background = Callable[[Callable[[], object], Callable[[Any], None]], None]

@@ -1,19 +1,20 @@
-"""Divides the memory that a node's keys leave among its other parts, for all groups together. Does no I/O.
+"""Divides the memory that a node's keys do not use among its other components, for all Raft groups together.
 
-A node is taken to have three times its *quota*, ``state_bytes_max``. Its state counts twice: a follower needs the
-second copy to load a snapshot, and a leader uses that room for the log that it keeps for such a follower. The rest is
-*spare*, and each part gets a *share* of it, in bytes. A share only lowers a part's own limit.
+This module does no I/O. A node is assumed to have three times as much memory as its *quota*, ``state_bytes_max``. The
+state is counted twice. A follower needs the *second copy* to load a snapshot. A leader uses that memory for the
+*catch-up*: the log that it keeps for such a follower. The remaining memory is *spare*, and each component gets a
+*share* of it, in bytes. A share can only lower a component's own limit.
 
-A node of 1 GiB has a quota of 341 MiB. Without ids and unsent replies, it divides its memory so, in MiB::
+A node of 1 GiB has a quota of 341 MiB. Ignoring idempotency ids and unsent replies, it divides its memory as follows.
+Each line gives the MiB for an empty store, and then for a full one.
 
-                empty   full
-    keys            0    341
-    spare         896    213    1,024, less 128 for the process, less twice the keys
-    history       112     32    an eighth of the spare, and at least 32
-    scans         112     32    the same
-    bodies         32     32    always what a full node can afford
-    log            64    117    the rest of the spare, up to the keys' size and 64
-    catch_up      576    228    what the log leaves, and two thirds of the second copy
+- ``keys``: 0 and 341.
+- ``spare``: 896 and 213. This is 1,024, minus 128 for the process, minus twice the keys.
+- ``history``: 112 and 32. This is an eighth of the spare memory, and at least 32.
+- ``scans``: 112 and 32, by the same rule.
+- ``bodies`` of requests: 32 and 32. This is always what a full node can afford.
+- ``log``: 64 and 117. This is the rest of the spare memory, up to the size of the keys plus 64.
+- ``catch_up``: 576 and 228. This is the spare memory that the log leaves, plus two thirds of the second copy.
 """
 
 from __future__ import annotations
@@ -33,37 +34,62 @@ PROCESS_BYTES: Final = 128 * MIB
 """Set aside for the interpreter, the libraries, the buffers of links and the cache of scanned rows."""
 
 PART_BYTES_MIN: Final = 32 * MIB
-"""The floor of each share. It fits two bodies of the largest size, and the changes of 16 of the largest entries."""
+"""The minimum memory budget of each component of a node.
+
+It holds two request bodies of the maximum size, or the change history of 16 log entries of the maximum size.
+"""
 
 USUAL_LOG_BYTES: Final = 64 * MIB
-"""The longest log of a small state at the default settings. The catch-up gets no less, or it could keep nothing."""
+"""The maximum size that the log of a small state reaches with the default settings.
+
+It is also the minimum budget for the log kept for a follower that is catching up. With less, no log could be kept for
+that follower.
+"""
 
 HISTORY_BYTES_MIN: Final = 4 * MIB
-"""No history is trimmed below this, however many there are. It fits a full segment that ends with the largest entry."""
+"""The size below which a group's change history is never trimmed, however many groups there are.
+
+It holds one full history segment that ends with a log entry of the maximum size.
+"""
 
 LOG_FRACTION_MIN: Final = LOG_SHARE / 2
 """The log may always grow to this fraction of the state, so checkpoints come at most twice as often as usual."""
 
 CATCH_UP_FRACTION: Final = 2 / 3
-"""The fraction of the second copy that is for the catch-up. The rest holds what is written during a checkpoint."""
+"""The memory for log entries kept for a follower that is catching up, as a fraction of the state's size.
+
+It is taken from the memory reserved for a second copy of the state. The rest of that reserve holds the data written
+during a checkpoint.
+"""
 
 BORROWED_FRACTION: Final = 0.9
-"""The fraction of the catch-up's share that the log may borrow. Such a log can still be kept whole for a follower."""
+"""The fraction of the memory reserved for lagging followers that the ordinary log may use while no follower needs it.
+
+A log of that size can still be kept entirely if a follower then needs it.
+"""
 
 AMPLE_FACTOR: Final = 2.5
-"""Memory is ample if the spare is this many times the state. During a checkpoint at the usual pace, the log and the
-replaced values take up to 1.75 times the state, and the other parts need the rest.
+"""Memory counts as plentiful if the spare memory is at least this many times the size of the state.
+
+During a checkpoint at normal speed, the log and the replaced values take up to 1.75 times the state's size. The node's
+other components need the rest.
 """
 
 WAITING_QUOTA_BYTES: Final = 1536 * MIB
-"""From this quota on, a node can afford the 460 MB of buffers in full queues of uploads (``api.admission.bulk``)."""
+"""The memory quota from which a node allows the full number of waiting uploads (``api.admission.bulk``).
+
+Full upload queues need 460 MB of buffers.
+"""
 
 WAITING_FRACTION_MIN: Final = 0.25
-"""The smallest node still lets 128 uploads wait unread, which is what one client sends to 16 groups."""
+"""The minimum fraction of the usual number of waiting uploads that a node with little memory allows.
+
+This still lets 128 uploads wait unread, which is how many one client sends to 16 Raft groups.
+"""
 
 
 class Budget(msgspec.Struct, frozen=True):
-    """The shares of the parts that can shrink."""
+    """The memory budgets, in bytes, of those components of a node whose memory use can be reduced."""
 
     log_bytes: int
     catch_up_bytes: int
@@ -74,8 +100,8 @@ class Budget(msgspec.Struct, frozen=True):
     def log_fraction(self, state_bytes: int, overhead: float = 1.0, *, may_borrow: bool = False) -> float:
         """Return the size of the log at which a checkpoint is due, as a fraction of the state's size.
 
-        ``overhead`` is the memory that one byte of the log takes. The log ``may_borrow`` the share of the catch-up
-        while no follower needs it.
+        ``overhead`` is the memory that one byte of the log takes. With ``may_borrow``, the log may also use memory
+        reserved for followers that are catching up. Pass it only while no follower needs that memory.
         """
         room_bytes = self.log_bytes
         if may_borrow:
@@ -87,7 +113,10 @@ class Budget(msgspec.Struct, frozen=True):
 
 
 def divide(quota_bytes: int, keys_bytes: int, ids_bytes: int, replies_bytes: int = 0) -> Budget:
-    """Return the shares at a node with this quota. Keys, idempotency ids and unsent replies cannot be trimmed."""
+    """Divide a node's memory among its components, given its quota.
+
+    The other arguments give the memory that cannot be reduced: keys, idempotency ids and unsent replies.
+    """
     spare_bytes = _spare_bytes(quota_bytes, keys_bytes + ids_bytes) - replies_bytes
     history_bytes = max(PART_BYTES_MIN, spare_bytes // 8)
     scans_bytes = max(PART_BYTES_MIN, spare_bytes // 8)
@@ -101,23 +130,32 @@ def divide(quota_bytes: int, keys_bytes: int, ids_bytes: int, replies_bytes: int
 
 
 def is_short(quota_bytes: int, state_bytes: int) -> bool:
-    """Whether checkpoints must hurry, because memory is not ample. ``state_bytes`` is keys and ids together."""
+    """Return whether memory is so tight that checkpoints must be written faster than usual.
+
+    ``state_bytes`` is the size of the keys plus that of the idempotency ids.
+    """
     return _spare_bytes(quota_bytes, state_bytes) < AMPLE_FACTOR * state_bytes
 
 
 def bodies_bytes_max(quota_bytes: int) -> int:
-    """The share of requests' bodies. It is that of a full store, since an admitted body cannot be taken back."""
+    """Return the memory budget for the bodies of requests in progress.
+
+    It is always computed as if the store were full, because the memory of an admitted body cannot be reclaimed.
+    """
     fitting_bytes = _spare_bytes(quota_bytes, quota_bytes) // 8
     return max(PART_BYTES_MIN, min(Limits().in_flight_body_bytes_max, fitting_bytes))
 
 
 def waiting_fraction(quota_bytes: int) -> float:
-    """The fraction of the usual number of uploads that may wait. Requests without a large body are not concerned."""
+    """Return the fraction of the usual number of uploads that may wait at a node with this memory quota.
+
+    The limit does not apply to requests without a large body.
+    """
     return max(WAITING_FRACTION_MIN, min(1.0, quota_bytes / WAITING_QUOTA_BYTES))
 
 
 def memory_bytes(quota_bytes: int) -> int:
-    """The memory that a node with this quota is taken to have."""
+    """Return the total memory that a node is assumed to have, given its quota for the state's size."""
     return round(quota_bytes / STATE_SHARE)
 
 
@@ -126,9 +164,11 @@ def _spare_bytes(quota_bytes: int, state_bytes: int) -> int:
 
 
 def history_bytes_max(sizes_bytes: Sequence[int], share_bytes: int) -> int:
-    """The size to which the longest histories are trimmed, so that all fit. Busy groups get what idle ones leave.
+    """Return the size to which the groups' change histories are trimmed, so that together they fit into
+    ``share_bytes``.
 
-    With sizes of 2, 20 and 64 MiB and a share of 32, the first stays whole, and the others get 15 each.
+    Memory that the short histories do not use goes to the long ones. For example, with sizes of 2, 20 and 64 MiB and a
+    budget of 32 MiB, the first is not trimmed, and the other two get 15 MiB each.
     """
     left_bytes = share_bytes
     for place, size_bytes in enumerate(sorted(sizes_bytes)):

@@ -1,7 +1,7 @@
-"""Measures a node's memory by part, and holds each part to its share of the ``memory_budget``.
+"""Measures the memory of each component of a node, and keeps each within its budget (see ``memory_budget``).
 
-Invariant: nothing that is trimmed here belongs to the replicated state. Nodes with different budgets apply entries
-alike, and have equal digests.
+Invariant: nothing that is trimmed here belongs to the replicated state. So nodes with different budgets apply log
+entries identically, and have equal state hashes.
 """
 
 from __future__ import annotations
@@ -24,13 +24,16 @@ from dkv.store.quota import estimate_bytes
 log = logging.getLogger(__name__)
 
 PERIOD_S: Final = 0.5
-"""How often the parts are measured. The changes of the last period stay in any history: watches read them only after
-the turn, which may have applied more than a history's share, and a watch that has lost its connection comes back.
+"""How often the memory of the node's components is measured.
+
+The changes made since the last measurement are never trimmed from a change history, for two reasons. Watches read
+changes only after an iteration of the Raft loop, which may have applied more than the history's budget. And a watch
+that has lost its connection needs them when it reconnects.
 """
 
 
 class Requests(Protocol):
-    """The memory of the HTTP server."""
+    """The interface through which the memory use of the HTTP server is measured."""
 
     def bodies_bytes(self) -> int: ...
 
@@ -38,9 +41,11 @@ class Requests(Protocol):
 
 
 class _Changes(NamedTuple):
-    """The ``histories`` that hold the same values: a replica's and its mirrors, or one mirror of another node's.
+    """A set of change histories that share the same values in memory, with their memory use.
 
-    ``own_bytes`` is the memory that they take together. ``current_bytes`` more are values that count among the keys.
+    ``histories`` holds a local replica's history and its copies (*mirrors*), or a single mirror of a group that has no
+    replica on this node. ``own_bytes`` is the memory that they take together. ``current_bytes`` is the additional size
+    of values that keys still have, which is counted as key memory instead.
     """
 
     histories: list[History]
@@ -49,7 +54,10 @@ class _Changes(NamedTuple):
 
 
 class MemoryParts:
-    """The parts of all groups of a node. ``quota_bytes`` is the node's own limit, not the smallest of the members."""
+    """Measures and limits the memory of a node's components, over all its Raft groups.
+
+    ``quota_bytes`` is this node's own limit, not the smallest limit of any member.
+    """
 
     def __init__(self, routing: Routing, quota_bytes: int, requests: Requests, clock: Clock) -> None:
         self._routing = routing
@@ -59,10 +67,13 @@ class MemoryParts:
         self._freed = FreedMemory(memory_bytes(quota_bytes))
         self._due = -NEVER
         self._counts: dict[History, int] = {}
-        """Each ``History.count`` at the last measurement."""
+        """Maps each change history to its total number of changes (``History.count``) at the last measurement."""
 
     def used_bytes(self) -> dict[str, int]:
-        """Estimate each part. A value that is both current and in a history counts only among the keys."""
+        """Estimate the memory that each component uses.
+
+        A value that is both a key's current value and in a change history is counted only once, under the keys.
+        """
         return self._used_bytes(self._changes())
 
     def _used_bytes(self, changes: list[_Changes]) -> dict[str, int]:
@@ -84,7 +95,9 @@ class MemoryParts:
         return divide(self._quota_bytes, sum(map(estimate_bytes, machines)), ids_bytes, self._requests.replies_bytes())
 
     def follow(self) -> None:
-        """Bring the parts within their shares, if that is due. The Raft host calls this regularly, after a turn."""
+        """Trim the components to their memory budgets, if ``PERIOD_S`` has passed. The Raft loop calls this
+        regularly.
+        """
         now = self._clock.now()
         if now < self._due:
             return
@@ -101,7 +114,9 @@ class MemoryParts:
             log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
 
     def _rank(self) -> int | None:
-        """This node's place among the voters, from 0, or None if it leads other nodes."""
+        """Return this node's position among the sorted voters, from 0, or None if it leads a group with other
+        voters.
+        """
         if any(replica.is_leader and len(replica.voters) > 1 for replica in self._replicas()):
             return None
         return sum(voter < self._routing.me for voter in self._routing.home.replica.voters)
@@ -137,7 +152,10 @@ class MemoryParts:
 
 
 def _changes_of(machine: KeyValue, mirrors: list[History]) -> _Changes:
-    """A mirror has the replica's own records, as far back as the replica's history goes."""
+    """Estimate the memory of a replica's change history together with its copies (``mirrors``).
+
+    A copy shares its encoded rows with the replica's history, as far back as that history goes, so they count once.
+    """
     current_bytes = machine.current_history_bytes()
     own_bytes = machine.history.size_bytes - current_bytes
     for mirror in mirrors:
@@ -147,7 +165,11 @@ def _changes_of(machine: KeyValue, mirrors: list[History]) -> _Changes:
 
 
 def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget, *, is_short: bool) -> None:
-    """Logs get their share in proportion to their states. For a catch-up, a group may take what the others leave."""
+    """Apply the memory budget to the Raft logs of all replicas.
+
+    The log budget is divided in proportion to the sizes of the replicas' states. Of the budget for followers that are
+    catching up, each group may use whatever the other groups are not using.
+    """
     overhead = sum(each.log.memory_bytes for each in replicas) / max(1, sum(each.log.size_bytes for each in replicas))
     held_bytes = sum(each.state.catch_up_bytes for each in replicas)
     fraction = budget.log_fraction(
@@ -163,7 +185,7 @@ def _views(machine: KeyValue) -> list[ReadView]:
 
 
 def _views_bytes(machines: list[KeyValue]) -> int:
-    """An old value that several scans keep counts once."""
+    """Return the memory of the old values that open scans keep. A value that several scans keep is counted once."""
     size_bytes = 0
     for views in map(_views, machines):
         size_bytes += sum(view.size_bytes for view in views)

@@ -57,7 +57,10 @@ class MemoryWatch:
             )
 
     def _smallest_limit(self) -> Limit:
-        """Return the smallest limit of any member. A member that is down counts: the state must fit on its return."""
+        """Return the smallest memory limit of any member.
+
+        Members that are down are included, because the state must still fit into their memory when they return.
+        """
         members = {member.identity for member in self._directory.members()}
         limits = [
             Limit(seen.state_bytes_max, seen.member.name)

@@ -1,9 +1,9 @@
-"""Makes a node with damaged data wait until the cluster can do without them, so that it can discard them and rejoin.
+"""Makes a node with damaged data wait until the cluster no longer needs that data, and can safely rejoin.
 
-``Node`` runs this instead of Raft. The node gossips like a new one, so that it finds members that have moved, but it
-accepts no Raft link, so it casts no vote and counts for no majority. ``dkv.cluster.readmission`` decides when the wait
-is over. The node then moves its data aside and proceeds like one that has lost its disk: it joins under a new identity,
-and the leader removes the former identity.
+``Node`` runs this instead of Raft. The node gossips like a new node, so that it finds members that have moved. It
+accepts no Raft link, so it casts no vote and counts towards no majority. ``dkv.cluster.readmission`` decides when the
+wait is over. The node then moves its data aside and proceeds like a node that has lost its disk: it joins under a new
+identity, and the leader removes the former identity.
 """
 
 from __future__ import annotations
@@ -84,7 +84,8 @@ class Mending:
         self._reminders = Reminders()
 
     async def wait_permit(self, gossip: Gossip) -> Permit | Step:
-        """Wait until each of this node's groups has a healthy majority, and return the permit to rejoin.
+        """Wait until each of this damaged node's Raft groups has a healthy majority, and return the permission to
+        rejoin.
 
         Returns ``Step.STOP`` instead if the cluster has removed this node, and ``Step.GO_ON`` if the damaged replica is
         no longer needed.
@@ -106,7 +107,11 @@ class Mending:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _judge(self, nodes: Nodes, others: Others) -> Readmission:
-        """Decide by ``nodes``, but stop only by a confirmed list: a replaced leader may not know of this node."""
+        """Decide from the member list ``nodes`` whether this damaged node may rejoin, must wait or must stop.
+
+        A decision to stop is made only from a member list that the leader has confirmed as current, because a deposed
+        leader may not know of this node.
+        """
         groups = await self._groups(nodes)
         found = readmission.judge(self.former, nodes, groups, others)
         if found.step is Step.STOP and nodes.leader is not None:

@@ -1,9 +1,9 @@
-"""Keeps the root token from a program that has taken over a member's REST address.
+"""Prevents the root token from being sent to a foreign program that has taken over a member's REST address.
 
-Without TLS, a REST call cannot tell who answers. The Raft handshake can, because it proves the cluster and its secret.
-``PeerCalls`` asks this module before every call that would carry the token in the clear.
+Without TLS, a REST call cannot verify who answers. The Raft handshake can, because it proves the cluster id and the
+cluster's secret. ``PeerCalls`` consults this module before every call that would carry the token unencrypted.
 
-Invariant: an address is accepted only if it belongs to a node to which this one has a Raft link, or to a node that has
+Invariant: an address is accepted only if it belongs to a node to which this node has a Raft link, or to a node that has
 just passed a handshake.
 """
 
@@ -23,7 +23,11 @@ from dkv.node.status import Components
 from dkv.runtime.clock import Clock
 
 REMEMBERED_MAX: Final = 16
-"""How many verified nodes are remembered. A joiner whose name is taken pauses its gossip, and asks one again."""
+"""How many nodes that have passed the verification are remembered.
+
+This is needed by a joining node whose name is already taken: it pauses its gossip, and then calls a verified node
+again.
+"""
 
 
 class Claim(NamedTuple):
@@ -34,10 +38,11 @@ class Claim(NamedTuple):
 
 
 def claims_at(rest: str, listed: Iterable[Claim], seen: Iterable[Sighting]) -> list[Claim]:
-    """Return the nodes that are said to have the REST address ``rest``.
+    """Return the nodes that, according to gossip or the member list, have the REST address ``rest``.
 
-    Only a node's newest addresses count, or one that has changed only its REST address would vouch for the old one. So
-    gossip overrides ``listed``, in which later items override earlier ones.
+    Only each node's newest addresses count. Otherwise a node that changed only its REST address would still make its
+    old address look trustworthy. So gossip (``seen``) overrides ``listed``, and within ``listed`` later items override
+    earlier ones.
     """
     gossiped = [Claim(each.member, each.cluster) for each in seen if each.is_alive and each.cluster]
     newest = {claim.member.identity: claim for claim in (*listed, *gossiped)}
@@ -45,10 +50,10 @@ def claims_at(rest: str, listed: Iterable[Claim], seen: Iterable[Sighting]) -> l
 
 
 class PeerVerifier:
-    """Verifies that a REST address belongs to a node with this one's secret.
+    """Verifies that a REST address belongs to a node that knows this node's cluster secret.
 
-    A starting node learns of the others in steps: from its last run (``recall``), from ``gossip``, and then from its
-    ``components``.
+    A starting node learns about the other nodes in three steps: from its last run (``recall``), from ``gossip``, and
+    then from its ``components``.
     """
 
     def __init__(self, name: str, prove: Prove, clock: Clock) -> None:
@@ -92,7 +97,11 @@ class PeerVerifier:
         return [Claim(member, self.components.cluster) for member in self.components.directory.members()]
 
     async def _shake_hands(self, claim: Claim, deadline: float) -> None:
-        """Take at most half of the call's time, so that the call can still be made without the token."""
+        """Verify the node in ``claim`` by a Raft handshake.
+
+        The handshake may use at most half of the time left until ``deadline``, so that the REST call can still be made
+        without the token if it fails.
+        """
         # A handshake replaces any connection with the same identity, such as this node's link.
         caller = MemberInfo(f"{self._name}.verifies.{secrets.token_hex(4)}", self._name, "", "")
         async with asyncio.timeout((deadline - self._clock.now()) / 2):

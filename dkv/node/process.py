@@ -58,11 +58,13 @@ def _trace_aborts() -> None:
 
 
 def _listen_early(config: Config) -> socket.socket | None:
-    """Listen at the Raft address before the slow imports, if this node may be about to found a cluster.
+    """Listen at the Raft address before the slow Python imports, if this node may be about to found a cluster.
 
-    If the node has lost its data and its cluster still runs, the members keep dialling this address, and ``founding``
-    detects them by those connections. They queue up during the imports, which take most of the start-up time, so the
-    check seldom waits. Returns the socket, or None if it is not needed or the bind fails (the node reports that later).
+    If the node has lost its data and its cluster still runs, the members keep connecting to this address. The module
+    ``founding`` detects the cluster by those connections. They queue up during the imports, which take most of the
+    startup time, so that check rarely has to wait.
+
+    Returns the socket. Returns None if it is not needed, or if the bind fails, which the node reports later.
     """
     places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):

@@ -54,9 +54,10 @@ class Rejoining:
     async def give_way(
         self, finder: OlderClusterFinder, components: Components, store: Store, *, new: bool
     ) -> str | None:
-        """Wait for an older cluster that lists this node, close ``store``, and plan to join that cluster.
+        """Wait until an older cluster is found that lists this node as a member, and prepare to join it.
 
-        Returns its id, or None once this node is no longer alone in its own.
+        This closes ``store``, records the plan on disk, and returns the older cluster's id. It returns None instead
+        once a second node has joined this node's own cluster.
         """
         me = components.directory.me
         membership = components.membership
@@ -80,7 +81,7 @@ class Rejoining:
         return older.cluster
 
     async def after_damage(self, permit: Permit, found: Damaged) -> None:
-        """Plan to join the same cluster with empty files."""
+        """Record on disk that this damaged node must set its data aside and rejoin the same cluster with no data."""
         plan = SetAside(
             node=self._config.id,
             cluster=permit.cluster,

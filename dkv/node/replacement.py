@@ -1,14 +1,17 @@
-"""Stops the nodes of a cluster that ``dkv recover`` has replaced, if they come back, before they serve a client.
+"""Stops returning nodes of a cluster that ``dkv recover`` has replaced, before they serve a client.
 
-A recovery builds a new cluster (the *successor*) from surviving members, and gives the other members up as lost. Either
-side may have moved since, so each looks for the other. An old node asks at its members' addresses and searches gossip
-(``SuccessorDetector``), and the successor dials the lost nodes' addresses (``ReplacementNotifier``). Only a handshake
-at a Raft address counts as proof, so stopping a node takes the cluster's secret and a certificate, where these are
-configured. There are two such proofs:
+A recovery builds a new cluster (the *successor*) from the surviving members, and gives the other members up as lost.
+Either side may have changed its addresses since, so each searches for the other. An old node asks at its members'
+addresses and searches gossip (``SuccessorDetector``). The successor connects to the lost nodes' addresses
+(``ReplacementNotifier``).
 
-- The old node dials, and the peer proves a cluster id that names the cluster it replaces (``dkv.cluster.identity``).
-- The notifier dials with the old cluster's id, and authenticates as ``NAME.replaced-by.CLUSTER``. No node uses such a
-  name for any other purpose, so none can be tricked into producing this proof for an attacker.
+Only a handshake at a Raft address counts as proof. So stopping a node requires the cluster's secret and a certificate,
+where these are configured. There are two such proofs:
+
+- The old node connects, and the peer proves a cluster id that names the cluster that it replaces
+  (``dkv.cluster.identity``).
+- The notifier connects with the old cluster's id, and authenticates as ``NAME.replaced-by.CLUSTER``. No node uses such
+  a name for any other purpose, so no node can be tricked into producing this proof for an attacker.
 """
 
 from __future__ import annotations
@@ -35,34 +38,40 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
-"""The pause between two attempts of a notifier to dial a lost member, the same as for any member that is down."""
+"""The pause between two attempts of a recovered cluster to connect to a member that it gave up as lost.
+
+It is the same pause as for any member that is down.
+"""
 
 POLL_INTERVAL_S: Final = 0.025
 SEARCHES: Final = 40
-"""How many times a restarted node checks for a successor before it serves, if it has no link to some member.
+"""How many times a restarted node checks, before it serves, whether ``dkv recover`` has replaced its cluster.
 
-The checks are ``POLL_INTERVAL_S`` apart, which makes one second, or four dials of a notifier. They are counted instead
-of timed, because a node receives nothing while it applies a long log.
+It checks only while it has no link to some member. The checks are ``POLL_INTERVAL_S`` apart, so they take one second,
+in which the new cluster tries to connect four times. The limit is a count and not a duration, because a node receives
+nothing while it applies a long log.
 """
 
 CALL_S: Final = 2.0
 """The timeout for one request or handshake. A healthy node takes milliseconds."""
 
 WATCH_S: Final = 1.0
-"""The pause between two searches for a successor while the node serves."""
+"""The pause between two checks, while the node serves, of whether ``dkv recover`` has replaced its cluster."""
 
 CLAIMS_MAX: Final = 16
-"""The maximum number of nodes that one search verifies, of those that claim in gossip to belong to a successor. There
-is a limit because any gossip agent can make that claim.
+"""The maximum number of nodes that one search verifies, among those that claim to have replaced this cluster.
+
+The claims come from gossip. The limit is needed because any gossip agent can make such a claim.
 """
 
 ANSWERED_S: Final = 2.0
-"""A notifier's pause after something answered at the address, or after its host name was not found."""
+"""The pause before a lost member's address is tried again, if something answered there or its name did not resolve."""
 
 EAGER_MS: Final = 30 * 86_400_000
 LATE_S: Final = 10.0
-"""A notifier's pause between two dials once ``EAGER_MS`` (a month) has passed since the recovery. By then the addresses
-have probably been reassigned.
+"""The pause between two attempts to reach a lost member, once a month (``EAGER_MS``) has passed since the recovery.
+
+By then the member's address has probably been reassigned.
 """
 
 _REPLACED_BY: Final = ".replaced-by."
@@ -87,7 +96,11 @@ class SuccessorDetector:
         self._reminders = Reminders()
 
     def called_by(self, caller: str) -> None:
-        """Check the identity of a peer that has passed the handshake. If it is a notifier's, record the successor."""
+        """Handle an inbound connection that has passed the handshake under the identity ``caller``.
+
+        An identity of the form ``NAME.replaced-by.CLUSTER`` announces that CLUSTER has replaced this node's cluster,
+        which is then recorded.
+        """
         if successor := caller.partition(_REPLACED_BY)[2]:
             self._record_successor(successor)
 
@@ -104,10 +117,10 @@ class SuccessorDetector:
             search.cancel()
 
     async def may_serve(self) -> bool:
-        """Wait briefly for a successor to show up, and return True if none did. Call while ``successor`` runs.
+        """Wait briefly for proof that ``dkv recover`` has replaced this cluster, and return True if none arrives.
 
-        A recovery takes a surviving member into the new cluster. So if all members are linked to this node, there was
-        no recovery, and the wait ends early.
+        Call this while ``successor`` is running. A recovery always takes a surviving member into the new cluster. So if
+        this node has links to all members, there was no recovery, and the wait ends early.
         """
         for _ in range(SEARCHES):
             if self._successor or not self._unlinked_members():

@@ -1,7 +1,7 @@
-"""Counts the writes that clients have made at a restored node.
+"""Counts the writes that clients have made on a node since it was restored from a backup.
 
-Revisions cannot tell, because dkv's own writes raise them too. A restored state begins with an empty history of
-changes, which checkpoints keep, so the count is taken from there and survives a restart.
+The revision cannot be used for this, because dkv's internal writes raise it too. The count is taken from the change
+history instead. That history is empty after a restore and is saved in checkpoints, so the count survives a restart.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import Routing
 
 COUNT_MAX: Final = 10_000
-"""Counting stops here, so that it costs a busy node only some tens of milliseconds in all."""
+"""The number of client writes at which counting stops, so that counting costs at most some tens of milliseconds."""
 
 
 class RestoredWrites:
@@ -25,7 +25,10 @@ class RestoredWrites:
         self._changes = 0
 
     def count(self) -> int:
-        """Return the changes of keys, without expiries. All grants of locks together count as one more."""
+        """Return how many key changes clients have made since the restore.
+
+        Expiries are not counted. If any lock has been granted, the count is one higher.
+        """
         for local in self._routing.local.values():
             if self._changes < COUNT_MAX:
                 self._changes += self._count_new_changes(local)
@@ -41,7 +44,11 @@ class RestoredWrites:
         return sum(change.record != EXPIRED for change in changes)
 
     def _has_granted_lock(self) -> bool:
-        """The node writes its own row of the member list at its first start, so a later token is this cluster's."""
+        """Return whether a lock has been granted since this node was restored from a backup.
+
+        The node writes its own row of the member list at its first start. So a fencing token above that row's revision
+        was granted after the restore.
+        """
         machine = self._routing.home.replica.machine
         row = machine.system.get(key_of(self._routing.me))
         return row is not None and machine.locks.token > row.revision

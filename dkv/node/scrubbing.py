@@ -1,9 +1,9 @@
-"""Scrubbing: a running node slowly rereads its files from the disk, and has the damaged ones rewritten.
+"""Scrubbing: a running node slowly rereads its files from the disk, and rewrites the damaged ones.
 
-A node otherwise reads its log and checkpoints only when it starts. Damage would accumulate unseen on all nodes, and
-show on a majority at once after a power loss. A running node has the files' contents in memory, so it can rewrite them
-and need not rejoin under a new identity. The checkpoint of a closed replica is skipped: nothing depends on it until it
-is opened and read.
+Without scrubbing, a node reads its log and checkpoints only when it starts. Damage would accumulate unnoticed on all
+nodes, and could appear on a majority at once after a power loss. A running node has the files' contents in memory, so
+it can rewrite them and does not have to rejoin under a new identity. The checkpoint of a closed replica is skipped,
+because nothing depends on it until it is opened and read.
 """
 
 from __future__ import annotations

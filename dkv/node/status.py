@@ -120,7 +120,10 @@ class NodeOperations:
         self._mending: Mending | None = None
         self._mended_at_s = 0.0
         self.as_duplicate: Trouble | None = None
-        """Set if this process is a duplicate of a running node. ``open`` will not be called."""
+        """The health problem to report if this process runs on a copy of a running node's data directory, else None.
+
+        If it is set, ``open`` will never be called.
+        """
         self.duplicates: Callable[[], Sequence[tuple[str, str]]] = tuple
         self.restore: Callable[[], LoneRestore | None] = lambda: None
         self.yields_because = ""
@@ -146,7 +149,9 @@ class NodeOperations:
             sharding.tasks.spawn(self._first_readiness.run())
 
     def mend(self, mending: Mending) -> None:
-        """Report the node as damaged. ``open`` will not be called."""
+        """Report from now on that this node has damaged data and is waiting to rejoin. ``open`` will never be
+        called.
+        """
         self._mending = mending
 
     def follow(self) -> None:
@@ -174,7 +179,10 @@ class NodeOperations:
     # ---- Queries
 
     def describe(self) -> str:
-        """Say in a few words what the node is doing. In a sharded cluster, the role is that in the home group."""
+        """Return a short description of what the node is doing, such as its Raft role and its leader.
+
+        In a sharded cluster this is the node's role in the home group (group 1).
+        """
         if (obstacle := self._obstacle()) is not None:
             return obstacle.message
         if self.yields_because:
@@ -284,7 +292,9 @@ class NodeOperations:
         return shown
 
     def _obstacle(self) -> Trouble | None:
-        """Return the trouble that keeps this node from starting, if there is one."""
+        """Return the health problem that prevents this node from starting (damaged data, or a duplicate process), or
+        None.
+        """
         if self.as_duplicate is None and self._mending is not None:
             return damaged(self._config.id, self._mending.what, self._mending.waiting_for)
         return self.as_duplicate
@@ -350,10 +360,10 @@ class NodeOperations:
         return shown
 
     def nodes(self) -> dict[str, Any]:
-        """Return the document of ``/nodes``: this node's view of the members (directory), voters (Raft) and gossip.
+        """Return the body of ``/nodes``: this node's view of the member list, the Raft voters and the gossip members.
 
-        ``others`` lists gossip members that the directory lacks: plain agents, joiners, and nodes that left or were
-        wiped.
+        ``others`` lists the gossip members that are not in the member list: plain Serf agents, nodes that are still
+        joining, and nodes that left or lost their data.
         """
         components = self._require_components()
         components.peers.attend()
@@ -430,7 +440,11 @@ class NodeOperations:
         return checks
 
     def check_groups(self) -> str:
-        """Run the check of ``/readyz?groups``. A group without any leader passes, since no other node does better."""
+        """Run the check of ``/readyz?groups``: return "ok", or a message that names the groups with an unreachable
+        leader.
+
+        A group that has no leader at all passes the check, because no other node could serve it either.
+        """
         groups = [] if self._components is None else self._components.leadership.link_monitor.groups_behind_cuts()
         if not groups:
             return "ok"
@@ -547,7 +561,7 @@ def _groups(components: Components) -> list[GroupFigures]:
 
 
 def _links_down(components: Components) -> dict[str, bool]:
-    """Return for each other voter's name whether that node is running, and the link with it is down."""
+    """Map the name of each other voter to whether its link with this node is broken although that voter is running."""
     replica = components.replica
     cut = {name_in(node) for node in components.leadership.link_monitor.cut}
     names = [name_in(node) for node in replica.voters if node != replica.me]

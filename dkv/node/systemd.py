@@ -1,9 +1,10 @@
-"""Tells systemd how the node is, by the protocol of ``sd_notify(3)``. Without ``NOTIFY_SOCKET`` it does nothing.
+"""Reports the node's state to systemd, using ``sd_notify(3)``. Without ``NOTIFY_SOCKET`` it does nothing.
 
-The node is *ready* once it listens and has loaded its data. It waits for no other node, or the first node of a stopped
-cluster would never start. ``/readyz`` says whether it serves.
+The node is reported as *ready* once it listens and has loaded its data. It does not wait for other nodes, because
+otherwise the first node of a stopped cluster would never finish starting. Use ``/readyz`` to see whether the node
+serves requests.
 
-Invariant: no call waits for systemd, and no failure to reach systemd harms the node.
+Invariant: no call waits for systemd, and a failure to reach systemd never harms the node.
 """
 
 from __future__ import annotations
@@ -20,22 +21,30 @@ from contextlib import contextmanager
 from typing import Final
 
 STATUS_INTERVAL_S: Final = 0.5
-"""How often the node's role is looked at. It is sent only when it has changed."""
+"""How often the node's status text, such as its Raft role, is checked. It is sent to systemd only if it has changed."""
 
 FEEDS_PER_TIMEOUT: Final = 4
-"""How often the watchdog is fed within its timeout. The event loop may thus stall for three quarters of it."""
+"""How many keep-alive messages are sent to systemd's watchdog per watchdog timeout.
+
+With four, the event loop may stall for three quarters of the timeout without triggering the watchdog.
+"""
 
 EXTEND_INTERVAL_S = 1.0
 EXTENSION_S: Final = 60
-"""Until the node is ready, it asks for ``EXTENSION_S`` more after each ``EXTEND_INTERVAL_S`` in which it has worked. A
-start that hangs on its disk still times out.
+"""The number of seconds by which a starting node asks systemd to extend its startup timeout.
+
+It asks after each ``EXTEND_INTERVAL_S`` in which it has used CPU time, until it is ready. So a start that hangs on its
+disk still times out.
 """
 
 STOP_S: Final = 30
-"""The time that a stop asks for beyond its shutdown delay, to hand over and to finish the requests in flight."""
+"""The time that a stopping node requests from systemd in addition to its shutdown delay.
+
+It is needed to transfer the leadership and to finish the requests in flight.
+"""
 
 WORK_S_MIN: Final = 0.001
-"""The processor time in one interval from which the start counts as working."""
+"""The minimum CPU time per ``EXTEND_INTERVAL_S`` at which a starting node counts as making progress."""
 
 UNSENT_MAX: Final = 16
 """How many messages are kept for another attempt while systemd's queue is full."""
@@ -52,7 +61,9 @@ def watchdog_timeout_s(environ: Mapping[str, str], pid: int) -> float | None:
 
 
 class ServiceManager:
-    """The link to the service manager that ``environ`` names, from construction to ``close``."""
+    """The connection to systemd at the ``NOTIFY_SOCKET`` in ``environ``. It is open from construction until
+    ``close``.
+    """
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         name = environ.get("NOTIFY_SOCKET", "")
@@ -78,7 +89,11 @@ class ServiceManager:
 
     @contextmanager
     def reloading(self) -> Iterator[None]:
-        """Report a reload that lasts for the block. During the start, its end must not be taken for readiness."""
+        """A context manager that reports to systemd that the node is reloading while the block runs.
+
+        Nothing is reported while the node is still starting, because systemd would mistake the end of the reload for
+        the node becoming ready.
+        """
         is_told = self._is_ready and not self._is_stopping
         if is_told:
             self._tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
@@ -118,7 +133,10 @@ class ServiceManager:
             self._socket.close()
 
     def _end_start(self) -> None:
-        """End the requests for more time, so that none follows the next message. Their thread ends at once."""
+        """Stop the thread that extends systemd's startup timeout, and wait for it, which takes no noticeable time.
+
+        This ensures that no extension request is sent after the next message.
+        """
         self._start_is_over.set()
         if self._extender.is_alive():
             self._extender.join()
@@ -141,7 +159,7 @@ class ServiceManager:
             self._unsent.popleft()
 
     def _send(self, message: str) -> bool:
-        """Send one datagram. Return False if that is to be tried again."""
+        """Send one message to systemd. Return False if sending failed and should be retried."""
         try:
             if self._socket is not None:
                 self._socket.sendto(message.encode(errors="replace"), self._address)

@@ -11,7 +11,10 @@ from typing import Any, Final
 from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant, modules_of
 
 _SERVING: Final = ("aiohttp.", "asyncio.streams", "dkv.api.", "dkv.net.links", "dkv.net.shaped", "dkv.runtime.tls")
-"""The modules whose timers and tasks work for connections. The loop names no transport with their errors."""
+"""The name prefixes of the modules whose timers and tasks serve network connections.
+
+Their errors are recognized by module, because the event loop reports them without naming a transport.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +25,10 @@ def handle_unhandled(
     loop: asyncio.AbstractEventLoop,
     context: dict[str, Any],
 ) -> None:
-    """Handle an error of a callback, of a task that nobody awaits, or from ``end_connection``."""
+    """Handle an exception that reaches the event loop, by closing a connection, failing the node, or logging it.
+
+    Such an exception comes from a callback, from a task that nobody awaits, or from ``end_connection``.
+    """
     error = context.get("exception")
     transport = context.get("transport")
     if error is not None and is_broken_invariant(error):

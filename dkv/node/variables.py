@@ -1,4 +1,4 @@
-"""Finds environment variables that are meant for dkv and that nothing reads. Does no I/O."""
+"""Finds environment variables that start with ``DKV_`` but match no setting, such as typos. Does no I/O."""
 
 from __future__ import annotations
 
@@ -18,13 +18,19 @@ OF_OTHER_COMMANDS: Final = re.compile(
 
 _OF_A_SERVICE: Final = re.compile(r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
 _SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://")
-"""Kubernetes gives each pod such variables for every service, and a service may be named ``dkv`` or ``dkv-client``. It
-also sets ``NAME_PORT``, which only its value tells from a mistake such as ``DKV_REST_PORT=7400``.
+"""Matches the value of the ``NAME_PORT`` variable that Kubernetes gives each pod for every service.
+
+A service may be named ``dkv`` or ``dkv-client``, so its variables can look like dkv settings. ``_OF_A_SERVICE``
+recognizes most of them by name. ``NAME_PORT`` can be distinguished from a mistake such as ``DKV_REST_PORT=7400`` only
+by its value.
 """
 
 
 def misspelt(environ: Mapping[str, str]) -> list[str]:
-    """Return a warning for each unknown variable, with the nearest setting. Values may be secret, and are left out."""
+    """Return a warning for each unknown ``DKV_`` variable, which suggests the setting with the most similar name.
+
+    The warnings omit the variables' values, because those may be secret.
+    """
     known = [variable.removeprefix(PREFIX) for variable in VARIABLES.values()]
     warnings = []
     for name, value in sorted(environ.items()):

@@ -73,7 +73,11 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     certificates: Certificates | None = None
     new_peers: Callable[..., Peers] = Peers
     new_replica: Callable[..., Replica[KeyValue]] = Replica
-    """The simulator passes its own links, and replicas that report what they apply."""
+    """The factory for Raft replicas.
+
+    The simulator overrides it with replicas that report the entries that they apply. It also overrides ``new_peers``
+    with simulated links.
+    """
 
     async def assemble(self, storage: Storage, identity: Identity, directory: Directory, moves: Moves) -> Components:
         """Recover the replica of the home group (the Raft group that includes every node), and build the components.
@@ -297,7 +301,9 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def start_raft(components: Components) -> None:
-    """Dial the known members, and let the home group take part in the host's turns. The links must be started."""
+    """Connect to the known members, and start running the home Raft group (group 1). ``Peers`` must be
+    started first.
+    """
     components.membership.refresh()
     components.membership.follow()
     components.membership.on_gossip_change()

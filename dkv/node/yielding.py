@@ -1,10 +1,14 @@
-"""Looks for the rivals of a lone restored node, and has the node yield to them. ``dkv.cluster.restores`` decides.
+"""Makes a single restored node refuse requests (*yield*) while another cluster serves the same data.
 
-The original cluster is a rival only if this node's ``--join`` names one of its nodes: it also makes contact by itself,
-if this node has a member's address. Once this node yields to it, all its nodes count. Another cluster with the same
-origin is a rival if either node has a ``--join``.
+This module finds such clusters, and ``dkv.cluster.restores`` makes the decision.
 
-Invariant: gossip only supplies the addresses to ask. A rival must prove its cluster and our secret by a handshake.
+The original cluster, from which the backup was taken, counts only if this node's ``--join`` names one of its nodes.
+Mere contact is not enough, because that cluster also contacts this node on its own if this node has a member's address.
+Once this node yields to the original cluster, all nodes of that cluster count. Another cluster that was restored from
+the same original counts if either its node or this node has a ``--join``.
+
+Invariant: gossip only supplies the addresses to ask. The other cluster must prove its id and its knowledge of this
+node's secret by a handshake.
 """
 
 from __future__ import annotations
@@ -38,16 +42,22 @@ from dkv.runtime.logs import Reminders
 POLL_INTERVAL_S: Final = 0.5
 
 CONTACT_INTERVAL_S: Final = 2.0
-"""How often a silent address of ``--join`` is tried. Gossip by itself may wait for 30 s."""
+"""How often a ``--join`` address that does not answer is retried. Gossip's own retries may be 30 s apart."""
 
 GOSSIP_S: Final = 0.1
 FIRST_CHECK_S: Final = 2.0
-"""Before it serves, a node gives gossip ``GOSSIP_S`` to find rivals, and those ``FIRST_CHECK_S`` to answer. On a local
-network, a node that has to yield thus seldom accepts a write. Peers that gossip does not reach are not waited for.
+"""How long a restored node waits, before it serves, for answers from other clusters that may hold the same data.
+
+It first gives gossip ``GOSSIP_S`` to find such clusters. So on a local network, a node that must refuse requests rarely
+accepts a write first. It does not wait for nodes that gossip has not reached.
 """
 
 ASKED_MAX: Final = 16
-"""How many nodes are asked, the last ones seen. There is a limit because any gossip agent can claim to be a rival."""
+"""The maximum number of nodes that are asked whether their cluster serves the same data as this restored node.
+
+The most recently seen nodes are asked. The limit is needed because any gossip agent can claim to belong to such a
+cluster.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +70,10 @@ class _Status(msgspec.Struct):
 
 
 class Yielding:
-    """Runs at the first node of a restored cluster. ``on_change`` gets the reason to refuse requests, or ""."""
+    """Makes the first node of a restored cluster refuse requests while another cluster serves the same data.
+
+    ``on_change`` is called with the reason for refusing requests, or with "" when the node may serve again.
+    """
 
     def __init__(
         self,
@@ -82,7 +95,10 @@ class Yielding:
         self._writes = RestoredWrites(components.sharding.routing)
         self._targets: dict[Address, list[GossipAddress]] = {}
         self._related: dict[str, Sighting] = {}
-        """By REST address. They are remembered, because gossip pauses if the original has a node with our name."""
+        """The nodes seen in gossip whose cluster may hold the same data as this restored node, by REST address.
+
+        They are remembered here because gossip pauses if the original cluster has a node with this node's name.
+        """
         self._proven: set[tuple[str, str, str]] = set()
         self._reminders = Reminders()
         self._has_had_members = False
@@ -91,7 +107,10 @@ class Yielding:
         return LoneRestore(self._writes.count(), self._rule.yields_to) if self._is_lone() else None
 
     async def run(self, checked: asyncio.Event) -> None:
-        """Return once the cluster has a second member. ``checked`` is set when the start need not wait any longer."""
+        """Keep checking for other clusters with the same data, until this cluster has a second member.
+
+        ``checked`` is set once the first check is done, so that the node's start can continue.
+        """
         async with asyncio.TaskGroup() as group:
             for target in self._config.join:
                 group.create_task(self._keep_contact(target))
@@ -107,7 +126,10 @@ class Yielding:
                 self._on_change("")
 
     async def _wait_loaded(self) -> None:
-        """Writes can be counted only once the logs are applied. On a full disk that may never happen."""
+        """Wait until the Raft logs are applied, because the clients' writes since the restore can only be counted then.
+
+        The wait also ends if the disk is full, since the logs may then never be applied.
+        """
         components = self._components
         while True:
             await asyncio.sleep(GOSSIP_S)
@@ -192,9 +214,10 @@ class Yielding:
         return Rival(node.cluster, status.phase != "starting", status.restore)
 
     def _cluster_at(self, node: Sighting, status: _Status | None) -> str | None:
-        """Return the cluster of the process at the address of ``node``: "" if it has no data, and None if unknown.
+        """Return the cluster id of the process at the address of ``node``: "" if it has no data, and None if unknown.
 
-        The status of a starting node names no cluster, whether it is empty or loads its data. Only gossip tells that.
+        The ``/status`` of a starting node names no cluster, both when the node is empty and when it is still loading
+        its data. In that case the cluster id is taken from gossip.
         """
         if status is None:
             return None

@@ -8,11 +8,15 @@ from typing import Final
 
 HOLD_S = 30.0
 HOLD_S_MAX: Final = 600.0
-"""A node is *held* for ``HOLD_S`` after a fault. The time doubles with each further fault, up to ``HOLD_S_MAX``."""
+"""The maximum time after a fault for which a node is *held*, that is, given no leaderships.
+
+The time starts at ``HOLD_S``, and doubles with each further fault.
+"""
 
 FORGET_S: Final = 120.0
-"""A node's faults are forgotten this long after its hold has ended. A fault that is rarer than that costs a few seconds
-of errors in several minutes.
+"""A node's past faults are forgotten this long after it has become eligible for leaderships again.
+
+A fault that recurs less often than this costs only a few seconds of errors in several minutes.
 """
 
 
@@ -24,9 +28,10 @@ class _History:
 
 
 class FlapDamper:
-    """The nodes' recent faults of one kind: cut links, outages or slowness.
+    """Tracks the nodes' recent faults of one kind (broken links, outages or slowness), to avoid flapping nodes.
 
-    With ``excuses_first``, a node is not held after its first fault. ``forget_s`` replaces ``FORGET_S``.
+    After a fault a node is *held*: it is given no leaderships for a while. With ``excuses_first``, a node's first fault
+    does not cause a hold. ``forget_s`` overrides ``FORGET_S``.
     """
 
     def __init__(self, *, excuses_first: bool, forget_s: float = FORGET_S) -> None:
@@ -49,7 +54,10 @@ class FlapDamper:
             history.faulty_at = now
 
     def note_event(self, node: str, now: float) -> None:
-        """Record a fault without a duration, in place of ``observe``. It does not count while the node is held."""
+        """Record a momentary fault of ``node``. Use this instead of ``observe`` for faults that have no duration.
+
+        The fault is ignored if the node is still being avoided because of an earlier one.
+        """
         if node not in self.held(now):
             self.observe((), now)
             self.observe((node,), now)

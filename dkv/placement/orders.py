@@ -27,10 +27,10 @@ class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MoveOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A move that concerns ``group``, of one of three kinds.
+    """An operator's request to move something to or within the Raft group ``group``.
 
-    ``slots`` go to the group, or one of its replicas goes ``from`` one node ``to`` another, or it gets another
-    ``leader``.
+    There are three kinds. With ``slots``, those slots move to the group. With ``from`` and ``to``, one of the group's
+    replicas moves between these nodes. With ``leader``, that node becomes the group's leader.
     """
 
     group: int

@@ -1,9 +1,10 @@
-"""Computes the next placement table from the current one and the nodes' reports (the ``picture``).
+"""Computes the next placement table from the current one and the cluster's status (the argument ``picture``).
 
-The balancer calls this at the leader of the home group (group 1).
+The balancer calls this module on the leader of the home group (group 1).
 
-Invariants: there is one move of slots at a time, and one change of replicas in each group. A removed node stays in the
-table until its group's leader has seen the table with that change, and has reported committed voters without the node.
+Invariants: there is only one move of slots at a time, and only one change of replicas per group. A node that is removed
+from a group stays in the table until two things have happened. The group's leader has seen the table with that change,
+and it has reported a committed set of voters without the node.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ def plan(
 ) -> Plan:
     """Plan the next step: record finished changes, create and repair groups, and balance replicas, slots and leaders.
 
-    ``minds_load``: whether to look for hot slots this time. ``moves`` and ``may_transfer``: whether slots and
-    leaderships may move now.
+    ``picture`` is the cluster's current status. ``minds_load`` says whether to look for heavily loaded slots this time.
+    ``moves`` says whether slots may be moved now, and ``may_transfer`` whether leaderships may be transferred now.
     """
     was_moving = table.move is not None or not moves  # Leave a gap between two moves, in which prefixes can be deleted.
     table = _with_new_groups(_observe(table, picture), picture)
@@ -101,7 +102,11 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
 
 
 def _cannot_finish(group: int, placement: Placement, picture: ClusterReport) -> bool:
-    """Whether a node that is being added is unavailable or must leave, or a removal would cost the majority."""
+    """Return whether the group's current change of replicas cannot be completed.
+
+    That is the case if a node that is being added is unavailable or must leave, or if a removal would leave the group
+    without a majority.
+    """
     voters = set(picture.groups[group].voters)
     if missing := set(placement.replicas) - voters:
         return any(node in picture.unavailable or node in picture.failed or picture.must_go(node) for node in missing)

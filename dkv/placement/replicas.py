@@ -1,8 +1,8 @@
-"""Chooses which nodes hold and lead each group. The planner gets from here the next step towards an even cluster.
+"""Chooses which nodes hold and lead each Raft group. It gives the planner the next step towards a balanced cluster.
 
-Replicas move to even out their counts only if one node has at least two more than another. So a node that joins gets
-its share, and nothing else moves. The home group (group 1) is left alone: every node votes in it, and Raft or an
-operator chooses its leader, unless a link of that leader is cut.
+Replicas are moved for balance only if one node has at least two more than another. So a node that joins gets its share,
+and nothing else moves. The home group (group 1) is not balanced, because every node votes in it. Its leader is chosen
+by Raft or by an operator, and is changed here only if that leader has a broken link.
 """
 
 from __future__ import annotations
@@ -43,9 +43,10 @@ def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
 
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
-    """Return the next shift that the group needs to have the right number of living replicas, if any.
+    """Return the next replica move that the group needs to have the configured number of live replicas, or None.
 
-    No replica is removed that the majority needs. That change could not finish, and would block all others.
+    A replica that is needed for the group's majority is never removed. Such a change could not finish, and would block
+    all other changes.
     """
     replicas = table.groups[group].replicas
     wanted = table.settings.replicas
@@ -73,7 +74,7 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
 
 
 def spread(table: Table, picture: ClusterReport) -> Shift | None:
-    """Return a shift that spreads replicas better, if any: over the zones first, then over the nodes."""
+    """Return a replica move that balances the replicas better, first over zones and then over nodes, or None."""
     shifts: list[Shift] = []
     for group in sorted({*table.sharing(picture.size)} - {HOME}, key=lambda each: (table.groups[each].version, each)):
         replicas = table.groups[group].replicas
@@ -93,10 +94,11 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
     last = max(placement.version for placement in table.groups.values())
 
     def cost(shift: Shift) -> tuple[bool, bool, int]:
-        """Return a sort key that puts last the shifts of the group that changed last, and shifts of a leader's replica.
+        """Return a sort key for candidate replica moves. Moves with a lower key are preferred.
 
-        The group that changed last may have been moved by an operator. Among the other shifts, prefer the group whose
-        leader leads the most groups, so that the new replica can take a leadership from it.
+        Moves in the most recently changed group come last, because an operator may have made that change. Moves of a
+        leader's replica come next to last. Among the rest, the group whose leader leads the most groups comes first, so
+        that the new replica can take over one of that node's leaderships.
         """
         leader = picture.groups[shift.group].leader
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
@@ -108,10 +110,10 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
-    """Return a shift that gives a further replica to a node that leads too few groups, or None.
+    """Return a move that gives an additional replica to a node that leads too few groups, or None.
 
-    This is needed where leadership transfers alone cannot even out the leaderships. The replica comes from a node with
-    more replicas, so their counts stay even.
+    This is needed when leadership transfers alone cannot balance the leaderships. The replica is taken from a node that
+    has more replicas, so the replica counts stay balanced.
     """
     led = _led_counts(table, picture)
     held = _replica_counts(table, picture)
@@ -141,10 +143,12 @@ def due_transfer(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def urgent_transfer(table: Table, picture: ClusterReport) -> Shift | None:
-    """Return a transfer away from a leader that is leaving, is short of disk or has a cut link, or None.
+    """Return a leadership transfer away from a node that is leaving, is low on disk space or has a broken link.
 
-    Because of links, a leadership moves only to a node with fewer cuts, so the transfers end. Home's moves first, since
-    its leader cannot give orders across a cut. Without balancing, links move none: the operator places the leaders.
+    Returns None if no transfer is needed. For broken links, the new leader must have fewer of them than the old one, so
+    that the transfers cannot go on forever. The home group (group 1) is handled first, because its leader cannot send
+    orders across a broken link. If balancing is turned off, broken links cause no transfer, because the operator then
+    chooses the leaders.
     """
     led = _led_counts(table, picture)
     for group in sorted(picture.groups.keys() & table.groups.keys()):
@@ -167,9 +171,10 @@ def _heirs(table: Table, picture: ClusterReport, group: int) -> list[str]:
 
 
 def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
-    """Return the last shift of the shortest chain from a node to one whose ``count`` is at least two lower.
+    """Return a move that reduces the imbalance of ``count`` (replicas or leaderships per node), or None.
 
-    A chain is needed where no single shift leads from the one node to the other. Returns None if there is no chain.
+    It searches ``shifts`` for the shortest chain of moves from one node to a node whose count is at least two lower,
+    and returns the last move of that chain. A chain is needed when no single move connects the two nodes.
     """
     for most in sorted({count(node) for node in nodes}, reverse=True):
         reached = {node for node in nodes if count(node) == most}
@@ -182,7 +187,9 @@ def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts
 
 
 def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
-    """Count the groups that each node leads, leaving out the groups that are to have no slots and so cause no work."""
+    """Count the Raft groups that each node leads. Groups that are not meant to own slots are omitted, as they
+    are idle.
+    """
     idle = table.groups.keys() - table.sharing(picture.size)
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)
 

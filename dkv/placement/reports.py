@@ -19,12 +19,15 @@ SILENT_S: Final = 2.0
 round or two.
 """
 ABSENT_S: Final = 1.0
-"""A node that misses its reports for this long has had an outage: that is about the time in which it loses its
-leaderships.
+"""A node that fails to report for this long counts as having had an outage.
+
+This is about the time after which an unreachable node loses its leaderships.
 """
 UNAVAILABLE_S: Final = 10.0
-"""A group stops adding a node that has been down or unfit for this long, which outlasts a restart. It changes one
-replica at a time, so other nodes may be waiting.
+"""A group stops trying to add a replica on a node that has been down or unable to serve for this long.
+
+The time is longer than a restart takes. A group changes only one replica at a time, so waiting longer could block other
+nodes.
 """
 DRAIN_S: Final = 60.0
 """A node counts as leaving for this long after its removal was last asked for. After that it is given its share of
@@ -33,13 +36,12 @@ replicas again.
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """A leader's report on its group.
+    """A leader's report on its Raft group.
 
-    ``is_steady``: whether the voters are committed, and no change of them is in progress.
-    ``heirs``: the voters that could take the leadership over at once.
-    ``version``: the version of the placement table at the leader's node.
-    ``epoch``: the number of the last move of slots that the group has finished.
-    ``stragglers``: the followers that stay behind (``dkv.raft.stragglers``).
+    ``is_steady`` says that the set of voters is committed and no change of it is in progress. ``heirs`` lists the
+    voters that could take over the leadership at once. ``version`` is the version of the placement table on the
+    leader's node. ``epoch`` is the number of the last slot move that the group has finished. ``stragglers`` lists the
+    followers that persistently lag behind (``dkv.raft.stragglers``).
     """
 
     leader: str
@@ -54,15 +56,16 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
-    """A node's report on itself and on the ``groups`` that it leads.
+    """A node's report on itself and on the Raft ``groups`` that it leads.
 
-    ``is_fit``: whether it has room on its disk, and is neither stopping nor leaving.
-    ``load``: the requests per second that it serves, by slot.
-    ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.leadership.slowness``).
-    ``unreached``: the voters to which its connection is down, whether or not they are running.
-    ``cut``: the running voters to which its link is down in either direction (``cuts``).
-    ``new_replicas``: for each group to which it is being added, its last log index and the bytes of a partial snapshot.
-    ``had_cut_link``: whether one of its links was down lately, and may be flapping.
+    - ``is_fit``: the node has free disk space, and is neither stopping nor leaving.
+    - ``load``: the requests per second that it serves, by slot.
+    - ``is_slow``: it is, or recently was, so slow that it should get no leadership (``dkv.leadership.slowness``).
+    - ``unreached``: the voters to which its connection is down, whether or not they are running.
+    - ``cut``: the running voters to which its link is down in either direction (see the module ``cuts``).
+    - ``new_replicas``: for each group to which it is being added, its last log index and the bytes received of a
+      partial snapshot.
+    - ``had_cut_link``: one of its links was down recently, and may be flapping.
     """
 
     zone: str
@@ -77,23 +80,24 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of the cluster, as the planner gets it.
+    """The status of the cluster, which is the planner's input.
 
-    ``members`` are the voters of the home group. Of them, the ``able`` can be given replicas and leaderships, the
-    ``failed`` have been silent for too long, and the ``leaving`` are to be removed.
+    ``members`` lists the voters of the home group (group 1). ``able`` lists the members that can be given replicas and
+    leaderships. ``failed`` lists those that have not reported for too long, and ``leaving`` those that are to be
+    removed.
     """
 
     members: Sequence[str]
     able: Sequence[str]
     groups: Mapping[int, GroupReport]
     late: Collection[str] = ()
-    """The nodes that did not report in this round, but were fit in a report less than ``SILENT_S`` ago."""
+    """The nodes that did not report in this round, but reported being able to serve less than ``SILENT_S`` ago."""
     unavailable: Collection[str] = ()
-    """The nodes that have been down or unfit for ``UNAVAILABLE_S``."""
+    """The nodes that have been down, or out of disk space, stopping or leaving, for at least ``UNAVAILABLE_S``."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
     slow: Collection[str] = ()
-    """The slow nodes, which get no leadership just to even out the counts. They keep their replicas."""
+    """The nodes that are slow. Balancing gives them no additional leaderships, but they keep their replicas."""
     cuts: Collection[frozenset[str]] = ()
     """The pairs of running members between which the link is down."""
     unstable: Collection[str] = ()
@@ -108,23 +112,33 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
         return len({node.partition(".")[0] for node in self.members})
 
     def zone(self, node: str) -> str:
-        """Return the node's zone. A node that names none is a zone of its own."""
+        """Return the node's availability zone. A node without a configured zone counts as being alone in its
+        own zone.
+        """
         return self.zones.get(node) or node
 
     def cut_count(self, node: str) -> int:
         return sum(node in link for link in self.cuts)
 
     def is_avoided(self, node: str) -> bool:
-        """Whether the node gets a leadership only if the leader must give it up, and no other node can take it."""
+        """Return whether the node should be avoided as a leader, because it is slow, is flapping or has a broken link.
+
+        Such a node gets a leadership only if the current leader must give it up and no other node can take it.
+        """
         return node in self.slow or node in self.unstable or self.cut_count(node) > 0
 
     def candidate(self, node: str) -> Candidate:
-        """Describe a node that is able and has caught up as a leader's successor."""
+        """Return the ``Candidate`` by which ``node`` is ranked as a next leader. It must be in ``able`` and
+        caught up.
+        """
         is_steady = node not in self.slow and node not in self.unstable
         return Candidate(node, has_answered=node not in self.late, cut_links=self.cut_count(node), is_steady=is_steady)
 
     def has_majority(self, group: int, voters: Collection[str]) -> bool:
-        """Whether the group, which must have a leader, could work with these voters. A short outage does not count."""
+        """Return whether a majority of ``voters`` is available for the group, which must currently have a leader.
+
+        A node that has been down only briefly still counts as available.
+        """
         report = self.groups[group]
         down = {*self.unavailable, *self.failed} - {report.leader, *report.heirs}
         return 2 * len(set(voters) - down) > len(voters)
@@ -134,14 +148,15 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_level(self) -> bool:
-        """Whether all able voters have caught up with their leaders."""
+        """Whether, in every Raft group, all healthy voters (those in ``able``) have caught up with the leader."""
         behind = [set(report.voters) - {report.leader, *report.heirs} for report in self.groups.values()]
         return all(nodes.isdisjoint(self.able) for nodes in behind)
 
     @property
     def is_calm(self) -> bool:
-        """Whether every member is able, failed or leaving. Otherwise some member is unavailable, but may be back in a
-        moment.
+        """Whether every member's status is settled: it is healthy (``able``), has failed, or is leaving.
+
+        If not, some member is unavailable right now, but may be back in a moment.
         """
         return all(node in self.able or node in self.failed or node in self.leaving for node in self.members)
 
@@ -204,7 +219,11 @@ class ReportTracker:
         )
 
     def _unavailable(self, fit: Collection[str], reports: Mapping[str, NodeReport], now: float) -> list[str]:
-        """A missing report is not enough, because a snapshot on a narrow link delays the reports for minutes."""
+        """Return the nodes that have been down or unable to serve for at least ``UNAVAILABLE_S``.
+
+        A missing report alone does not show that a node is down, because a snapshot on a slow link can delay its
+        reports for minutes. Some other node must also report that it cannot reach that node.
+        """
         unreached = {node for report in reports.values() for node in report.unreached}
         nodes = [node for node in self._heard if node not in fit and (node in reports or node in unreached)]
         self._unavailable_since = {node: self._unavailable_since.get(node, now) for node in nodes}

@@ -10,8 +10,9 @@ from dkv.placement.table import Move, Table
 from dkv.slots import SLOTS
 
 MOVE_KEYS_MAX: Final = 20_000
-"""One move takes along at most about this many keys, and so ends in a second or two. Moves are kept short because
-deletions of prefixes have to wait for them.
+"""The approximate maximum number of keys in one move of slots, which keeps a move to a second or two.
+
+Moves are kept short because prefix deletions have to wait for them.
 """
 HOT_RATE_MIN: Final = 200.0
 """Load is not balanced while the cluster serves fewer requests per second than this. No node is overloaded then, and
@@ -20,20 +21,26 @@ the differences are mostly chance.
 HOT_EXCESS: Final = 1.2
 """A node is *hot* if the load of the groups that it leads is at least this multiple of the mean."""
 HOT_GAIN_MIN: Final = 0.05
-"""A move must take at least this fraction of a hot node's load away, to be worth pausing the slots' requests."""
+"""The minimum fraction of an overloaded node's load that a slot move must remove.
+
+A smaller gain is not worth pausing the requests to the moved slots.
+"""
 HOT_SLOTS_MAX: Final = 8
 WARM_EXCESS: Final = 1.3
 CHANCE_RATE: Final = 3.0
-"""A slot is *warm* if its load is at least ``WARM_EXCESS`` times the mean plus ``CHANCE_RATE`` requests per second.
+"""The margin, in requests per second, that keeps random variation from making a slot count as busy (*warm*).
 
-Only warm slots are moved for load. A node that leads one group more than the others is always hot, and would otherwise
+A slot is warm if its load is at least ``WARM_EXCESS`` * the mean + ``CHANCE_RATE``. Only warm slots are moved to
+balance load. A node that leads one group more than the others always counts as overloaded. Without this rule it would
 keep trading slots whose loads differ only by chance.
 """
 
 
 def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: int, reason: str) -> Move:
-    """Return a move to ``target`` of the first of ``slots``, and of as many others of them from the same group as
-    ``MOVE_KEYS_MAX`` allows.
+    """Build a move of some of ``slots`` to the group ``target``.
+
+    The move contains the first slot. It also contains as many of the other slots as are in the same source group and
+    fit within ``MOVE_KEYS_MAX`` keys.
     """
     source = table.slots[slots[0]]
     keys = picture.groups[source].keys if source in picture.groups else 0
@@ -43,8 +50,10 @@ def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: 
 
 
 def even(table: Table, picture: ClusterReport) -> Move | None:
-    """Return a move from the group with the most surplus slots to the group that lacks most, or None if all have their
-    share. It moves no more slots than the one can spare and the other needs.
+    """Return a move that balances the number of slots per Raft group, or None if every group has its share.
+
+    The move goes from the group with the largest surplus to the group with the largest deficit. It moves no more slots
+    than either that surplus or that deficit.
     """
     groups = sorted(table.sharing(picture.size), key=lambda group: (-table.slots.count(group), group))
     share, extra = divmod(SLOTS, len(groups))
@@ -63,9 +72,10 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
 
 
 def cool(table: Table, picture: ClusterReport) -> Move | None:
-    """Return a move of warm slots from a hot leader's group to a group of the least loaded leader, or None.
+    """Return a move of busy slots from a group led by an overloaded node to a group led by the least loaded node.
 
-    ``even`` later moves cold slots the other way, to restore equal numbers.
+    Returns None if no such move is worthwhile. ``even`` later moves lightly used slots the other way, to restore equal
+    slot counts.
     """
     load = picture.load
     leaders = {group: picture.groups[group].leader for group in table.sharing(picture.size)}

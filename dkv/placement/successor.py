@@ -1,7 +1,8 @@
 """The rule that chooses a leader's successor, whatever the reason for the transfer. It does no I/O.
 
-The rule only ranks, so a leader that must go finds a successor even if all followers are poor. A caller that would
-rather keep the leadership than give it to some node leaves that node out of the candidates.
+The rule ranks the candidates but rejects none. So a leader that must step down finds a successor even if all followers
+have problems. A caller that would rather keep the leadership than give it to a certain node must leave that node out of
+the candidates.
 """
 
 from __future__ import annotations
@@ -11,12 +12,15 @@ from typing import NamedTuple
 
 
 class Candidate(NamedTuple):
-    """What is known of a follower, the most important fact first. An unknown fact keeps its favourable default.
+    """The facts by which a follower is ranked as the next leader, the most important first.
 
-    ``has_answered``: it has answered just now. A node that has frozen still counts as caught up for a second.
-    ``is_staying``: it is neither stopping nor leaving the cluster.
-    ``cut_links``: the number of running nodes with which it cannot exchange messages.
-    ``is_steady``: it has lately been neither slow nor flapping.
+    A fact that is unknown keeps its default, which is the favourable value.
+
+    - ``has_answered``: the follower has answered just now. This is checked because a frozen node still counts as caught
+      up for a second.
+    - ``is_staying``: it is neither stopping nor leaving the cluster.
+    - ``cut_links``: the number of running nodes with which it cannot exchange messages.
+    - ``is_steady``: it has recently been neither slow nor flapping.
     """
 
     node: str

@@ -24,8 +24,9 @@ slots.
 """
 REPLICAS: Final = 5
 REPLICAS_MAX: Final = 9
-"""``REPLICAS`` is the default number of replicas in a group, and ``REPLICAS_MAX`` the most. More voters only slow a
-group down.
+"""The maximum number of replicas per Raft group. More voters would only slow a group down.
+
+``REPLICAS`` above is the default number.
 """
 
 
@@ -69,8 +70,9 @@ class Placement(msgspec.Struct, frozen=True):
 
     @property
     def can_lose(self) -> int:
-        """How many replicas may fail without the group losing its majority. During a change of replicas, the smaller of
-        the numbers before and after it.
+        """How many replicas may fail without the group losing its majority.
+
+        During a change of replicas, this is the smaller of the values before and after the change.
         """
         return (min(len(self.replicas), len(self.hosts) - len(self.adding)) - 1) // 2
 
@@ -88,7 +90,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """A record of what the planner has decided, for operators. ``reason`` is a clause that follows "because"."""
+    """A record of a planner decision, for operators. ``reason`` is worded so that it can follow the word "because"."""
 
     at_ms: int
     decision: str
@@ -96,11 +98,11 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """The placement of all slots and groups. Version 0 stands for a cluster that is not sharded.
+    """The placement table: which Raft group owns each slot, and which nodes hold each group.
 
-    ``slots``: the group of each slot.
-    ``epochs``: for each slot, the epoch of the move that brought it to its group.
-    ``settled_for``: the members for which the planner has found nothing left to do; empty while it has work.
+    Version 0 means that the cluster is not sharded. ``slots`` holds the group of each slot. ``epochs`` holds, for each
+    slot, the number of the move that brought it to its group. ``settled_for`` lists the cluster's members at the time
+    when the planner found nothing left to do. It is empty while the planner has work.
     """
 
     groups: dict[int, Placement]

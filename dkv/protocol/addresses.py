@@ -29,7 +29,7 @@ def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def is_name(host: str) -> bool:
-    """Whether ``host`` has to be looked up."""
+    """Return whether ``host`` is a host name that needs a DNS look-up, as opposed to an IP address."""
     return _ip(host) is None
 
 
@@ -75,7 +75,10 @@ def host_in(authority: str) -> str:
 
 
 def machine_names(host_name: str) -> list[str]:
-    """Return the names by which a user reaches the machine ``host_name`` from itself. A DNS look-up could hang."""
+    """Return the names under which the machine ``host_name`` can be reached from itself, such as ``localhost``.
+
+    The names are derived from ``host_name`` without DNS, because a look-up could hang.
+    """
     short = host_name.lower().partition(".")[0]
     names = ("localhost", host_name.lower().rstrip("."), short, f"{short}.local")
     return [name for name in dict.fromkeys(names) if re.fullmatch(r"[a-z0-9][a-z0-9._-]*", name)]

@@ -20,8 +20,9 @@ KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
 
 ROOT_CHARS_MIN: Final = 16
 ROOT_CHARS_MAX: Final = 1024
-"""The allowed length of a root token. A shorter one could be guessed; a longer one means that the wrong file was
-given.
+"""The maximum length of a root token. A longer one suggests that the wrong file was given.
+
+``ROOT_CHARS_MIN`` above is the minimum length, because a shorter token could be guessed.
 """
 
 PREFIXES_MAX: Final = 256
@@ -84,9 +85,9 @@ class Grant:
 
 ROOT: Final = Grant("root", Rights(admin=True))
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
-"""The grant of a request that needs no token."""
+"""The rights (full access) of a request that needs no token."""
 NOBODY: Final = Grant("nobody", Rights())
-"""The grant of a request whose token has not been checked yet."""
+"""The rights (none) of a request whose token has not been checked yet."""
 
 
 def new_token() -> str:

@@ -1,6 +1,7 @@
-"""What leaders report of followers that are catching up, and a deadline that this progress extends. Does no I/O.
+"""Leaders' reports on followers that are catching up, and a deadline that moves while they make progress.
 
-A join or a leave copies data, so no fixed timeout suits it. Commands wait while a backlog shrinks instead.
+A join or a leave copies an amount of data that is not known in advance, so no fixed timeout is suitable. Instead,
+commands keep waiting as long as the data left to copy (the *backlog*) shrinks. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class ProgressDeadline:
-    """A deadline ``timeout_s`` after the last progress, or after the start if it ``is_fixed``.
+    """A deadline that is ``timeout_s`` after the last progress of followers that are catching up.
 
-    Progress is a new transfer, or a backlog that is smaller than ever before. So a follower that falls further behind,
-    or starts over and over, extends nothing.
+    With ``is_fixed`` it is ``timeout_s`` after the start instead. Progress means that a new transfer to a follower has
+    begun, or that a transfer has less data left than ever before. So a follower that falls further behind, or keeps
+    starting over, does not extend the deadline.
     """
 
     def __init__(self, timeout_s: float, now: float, *, is_fixed: bool = False) -> None:
@@ -40,7 +42,7 @@ class ProgressDeadline:
         self._most_bytes: dict[Backlog, int] = {}
 
     def observe(self, backlogs: Iterable[Backlog], now: float) -> None:
-        """Take the backlogs that all leaders report now."""
+        """Update the deadline and the progress text from the ``backlogs`` that all leaders currently report."""
         done_bytes: dict[str, int] = {}
         total_bytes: dict[str, int] = {}
         for backlog in backlogs:

@@ -1,11 +1,14 @@
-"""The format of a backup, which nodes write and clients check. Pure.
+"""The format of a backup, which nodes write and clients check. This module does no I/O.
 
-    "dkv-back" | format:u32 | length:u32 | CRC-32 of these 16 bytes | manifest (JSON) | ...
-    format 1:  ... checkpoint | SHA-256 of all before
-    format 2:  ... CRC-32 of the manifest | the records of each part | XXH3-128 of all before
+A backup begins with ``"dkv-back" | format:u32 | length:u32 | CRC-32 of these 16 bytes | manifest (JSON)``. The rest
+depends on the format:
 
-Numbers are little-endian. The first 20 bytes are the same in every format, so a newer backup is told from a damaged
-one. Every format that was released stays readable: ``tests/system/kept-data`` holds a backup of each.
+- Format 1: ``checkpoint | SHA-256 of all preceding bytes``.
+- Format 2: ``CRC-32 of the manifest | the records of each part | XXH3-128 of all preceding bytes``.
+
+Numbers are little-endian. The first 20 bytes have the same layout in every format, so a backup in a newer format can be
+distinguished from a damaged one. Every format that was released stays readable: ``tests/system/kept-data`` holds a
+backup of each.
 """
 
 from __future__ import annotations

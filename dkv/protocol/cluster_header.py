@@ -1,9 +1,11 @@
 """The header ``X-DKV-Cluster``, which keeps a client from mixing up two clusters.
 
 Each reply names its cluster, and a client repeats that name in its requests. A cluster that was restored or recovered
-also names its *origin*, the cluster whose data it began with. The origin's nodes may come back, so a node never serves
-a client of another cluster if either has an origin. Between two clusters that both began empty, a node refuses only a
-request that has ``STRICT_HEADER``: other clients go on when their test cluster is wiped and started again.
+also names its *origin*, the cluster whose data it began with. The origin's nodes may come back. So if a client has used
+a different cluster than the node's, and either cluster has an origin, the node always refuses the request.
+
+If both clusters began empty, the node refuses the request only if it has ``STRICT_HEADER``. That lets other clients
+keep working when their test cluster is wiped and started again.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from dkv.errors import WrongCluster
 HEADER: Final = "X-DKV-Cluster"
 STRICT_HEADER: Final = "X-DKV-Cluster-Strict"
 UNNAMED: Final = "unnamed"
-"""Stands for the cluster of a node whose version sends no such header."""
+"""The placeholder cluster name for a node whose older dkv version sends no ``X-DKV-Cluster`` header."""
 
 _ORIGIN: Final = "; origin="
 
@@ -26,19 +28,24 @@ def label(cluster: str, origin: str) -> str:
 
 
 def has_origin(held: str, met: str) -> bool:
-    """Whether either of the clusters with these labels was restored or recovered."""
+    """Return whether either of two ``X-DKV-Cluster`` header values names a cluster that was restored or recovered."""
     return _ORIGIN in held or _ORIGIN in met
 
 
 def differ(held: str, met: str) -> bool:
-    """Whether these labels are certainly those of two clusters. "" is the label of a node that is in none yet."""
+    """Return whether two ``X-DKV-Cluster`` header values certainly name different clusters.
+
+    The value "" comes from a node that is not in a cluster yet, and never counts as different.
+    """
     if held == met or not held or not met:
         return False
     return UNNAMED not in (held, met) or has_origin(held, met)
 
 
 def refusal(held: str, met: str) -> WrongCluster:
-    """Make the error for a client of the cluster ``held`` at a node of ``met``."""
+    """Build the error for a client that has used the cluster ``held``, and has now reached a node of the cluster
+    ``met``.
+    """
     advice = (
         "One of them was restored or recovered, so their data differ. Make a new client with the addresses of the "
         "cluster that you want to use."

@@ -1,6 +1,7 @@
-"""An error as JSON: nodes write it here, and clients and other nodes read it here. Does no I/O.
+"""Encodes errors as JSON for nodes, and decodes them for clients and other nodes. Does no I/O.
 
-The fields are those that the classes of ``dkv.errors`` declare, so a reader cannot drop one that a node sends.
+Both directions use the fields that the classes in ``dkv.errors`` declare, so the decoder cannot lose a field that a
+node sends.
 """
 
 from __future__ import annotations
@@ -13,17 +14,20 @@ import msgspec
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome
 
 BATCH_FIELDS: Final[Mapping[str, Any]] = {"failed": int, "replies": list[dict[str, Any]]}
-"""A batch has the code of its first failed command, that command's position, and a reply or an error for each."""
+"""The extra fields in the error of a failed batch, whose error code is that of its first failed command.
+
+``failed`` is the position of that command. ``replies`` holds a reply or an error for each command.
+"""
 
 FIELDS: Final[Mapping[str, Any]] = {
     **{name: kind for error in BY_CODE.values() for name, kind in error.fields.items()},
     **BATCH_FIELDS,
 }
-"""The type of each field that only some errors have."""
+"""Maps the name of each optional error field, which only some kinds of error have, to its type."""
 
 
 class _Common(msgspec.Struct):
-    """The fields of every error. Older nodes, and the commands of a batch, send only some."""
+    """The fields that all errors share. Older nodes, and the per-command errors in a batch, may omit some of them."""
 
     error: str
     code: str
@@ -83,5 +87,5 @@ def kind_of(reply: Mapping[str, Any]) -> type[DkvError] | None:
 
 
 def kinds_in(error: DkvError) -> list[type[DkvError] | None]:
-    """Return how each command of a failed request has ended, as ``kind_of`` does."""
+    """Return the error class of each command of a failed request, with None for a command that succeeded."""
     return [kind_of(each) for each in error.details.get("replies") or [{"code": error.code}]]

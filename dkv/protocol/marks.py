@@ -13,7 +13,9 @@ from typing import Final
 HEADER: Final = "X-DKV-Mark"
 
 EARLIEST: Final = 0
-"""The mark sent by a cluster below feature level 6, where marks have no effect, and by a client that has not seen a
+"""The oldest possible value of the ``X-DKV-Mark`` header, the timestamp that dates a client's call.
+
+A cluster below feature level 6, where marks have no effect, sends this value. So does a client that has not received a
 mark yet. From level 6 on it counts as too old: an attempt with this mark is never applied, and can only fetch the
 stored result of an earlier attempt.
 """

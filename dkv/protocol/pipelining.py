@@ -1,13 +1,13 @@
 """The ``Keep-Alive`` header, with which a client and a node negotiate HTTP pipelining on a connection.
 
 A client asks with ``Keep-Alive: pipeline``. If the node serves that connection's requests concurrently, it answers with
-``Keep-Alive: pipeline=1024``. A proxy may serve pipelined requests one by one, so it should pass on neither header, and
-``Keep-Alive`` is hop-by-hop (RFC 9110 §7.6.1). HAProxy does pass both on, but it drops the accompanying ``Connection:
-keep-alive``. So the answer counts only if that header is present too.
+``Keep-Alive: pipeline=1024``. A proxy may serve pipelined requests one by one, so it should forward neither header.
+That is why ``Keep-Alive`` is used, which is a hop-by-hop header (RFC 9110 §7.6.1). HAProxy does forward both, but it
+drops the accompanying ``Connection: keep-alive``. So the node's answer counts only if that header is present too.
 
 ``Keep-Alive: pipeline, group=3`` says that the connection is shared by independent calls to Raft group 3. The node
-either puts the request into that group's queue at once, or refuses it with 421. So a request never delays those behind
-it by waiting for something that they do not need as well.
+either puts such a request into that group's queue at once, or refuses it with status 421. So a request never delays the
+later requests on the connection by waiting for something that they would not have to wait for themselves.
 """
 
 from __future__ import annotations

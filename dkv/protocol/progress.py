@@ -1,12 +1,13 @@
-"""How far a request has got, from which the outcome of its failure follows. Does no I/O.
+"""Tracks how far a request has progressed, to decide whether it may have taken effect if it fails. Does no I/O.
 
-Invariant: a failure is ``not_applied`` only if the request reached no log, or the state machine refused it. An error's
-own ``outcome`` speaks only of the step that failed, so every error passes through ``Progress.judge`` on its way out.
+Invariant: a failure has the outcome ``not_applied`` only if the request reached no log, or the state machine refused
+it. An error's own ``outcome`` describes only the step that failed. So every error passes through ``Progress.judge``
+before it is returned, which applies these rules:
 
-    the request                                    the outcome
-    was only received                              ``not_applied``, whatever failed
-    was submitted to a store or to another node    that of the error, since the submitter knows how far it got
-    has a step that took effect                    ``unknown``, unless the error ``is_final``
+- If the request was only received, the outcome is ``not_applied``, whatever failed.
+- If it was submitted to a store or to another node, the outcome is that of the error, because the code that submitted
+  it knows how far it got.
+- If one of its steps took effect, the outcome is ``unknown``, unless the error ``is_final``.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from dkv.errors import BY_CODE, DkvError, LeadershipLost, NotLeader, Outcome
 from dkv.protocol.error_body import kind_of, kinds_in
 
 _NO_EFFECT: Final = re.compile(r"(?: Nothing was |; nothing was |; it was not applied).*", re.DOTALL)
-"""The end of a message, from where it says that its step had no effect."""
+"""Matches the tail of an error message that says that the failed step had no effect, as in "Nothing was changed."
+"""
 
 
 def without_denial(message: str) -> str:
@@ -38,7 +40,11 @@ class Progress:
         self._effect = ""
 
     def took_effect(self, effect: str) -> None:
-        """Note that a step has taken effect, or may have. ``effect`` tells the caller so, and what to do."""
+        """Record that a step of the request has taken effect, or may have.
+
+        ``effect`` is text for the error message, in case a later step fails. It tells the client what has happened and
+        what to do.
+        """
         self.is_submitted = True
         self._effect = effect
 
@@ -48,11 +54,11 @@ class Progress:
         return Outcome.UNKNOWN if self.doubts(error) else error.outcome
 
     def doubts(self, error: DkvError) -> bool:
-        """Whether an earlier step may have done what ``error`` says was not done."""
+        """Return whether the request may have taken effect in an earlier step, although ``error`` reports a failure."""
         return bool(self._effect) and not all(kind is None or kind.is_final for kind in kinds_in(error))
 
     def judge(self, error: DkvError) -> DkvError:
-        """Return the error of the whole request, given that of the step that failed."""
+        """Convert the error of one failed step into the error of the whole request, considering its earlier steps."""
         if not self.doubts(error):
             return error
         kind = LeadershipLost if error.code == NotLeader.code else BY_CODE[error.code]  # A redirect denies any effect.
@@ -81,7 +87,11 @@ class Progress:
 
 @contextmanager
 def steps() -> Iterator[Progress]:
-    """A block of several steps, such as a change of the members. An error that leaves the block is judged."""
+    """A context manager for an operation with several steps, such as a membership change. It yields a ``Progress``.
+
+    A ``DkvError`` raised in the block is passed through ``Progress.judge``, so that it reports whether earlier steps
+    may have taken effect.
+    """
     progress = Progress()
     try:
         yield progress

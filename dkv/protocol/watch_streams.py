@@ -21,4 +21,4 @@ that even if the events are relayed from another node.
 
 PING: Final = b":"
 LEADERLESS_PING: Final = b": no leader"
-"""Sent in place of ``PING`` while the node cannot confirm that it gets the leader's changes."""
+"""The ping that a watch stream sends instead of ``PING`` while the node cannot confirm that it follows a leader."""

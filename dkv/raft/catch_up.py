@@ -1,7 +1,8 @@
-"""Lets a follower that pulls a snapshot catch up while the leader's log grows quickly. This module does no I/O.
+"""Lets a follower that downloads a snapshot catch up while the leader's log grows quickly. Does no I/O.
 
-A snapshot is of use only if the leader still has the entries that follow it. Otherwise the follower needs another, and
-so on for as long as the load lasts. So the leader keeps those entries, and sends the snapshot faster than they grow.
+A snapshot is useful only if the leader still has the entries that follow it. Otherwise the follower needs another
+snapshot, and this repeats for as long as the load lasts. So the leader keeps those entries, and sends the snapshot
+faster than the log grows.
 """
 
 from __future__ import annotations
@@ -17,33 +18,53 @@ from dkv.raft.status import PeerProgress
 from dkv.runtime.clock import NEVER
 
 LEAD_FACTOR: Final = 4
-"""Chunks grow as needed to send a snapshot this many times as fast as the log grows."""
+"""A snapshot is sent this many times as fast as the leader's log grows. The chunk size is raised to achieve that."""
 
 ROUND_TRIP_S: Final = 0.01
-"""Each chunk takes a round trip. Where that is longer than this, chunks grow in proportion, which aims at 26 MB/s."""
+"""The round-trip time above which snapshot chunks are enlarged, in proportion to the round-trip time.
+
+Each chunk takes one round trip, so this aims at a throughput of 26 MB/s.
+"""
 
 GROWTH_FACTOR: Final = 4
-"""For a long link, what a chunk has beyond the least size grows by at most this factor, as one timing proves little."""
+"""The maximum factor by which a snapshot chunk's excess over the base size grows from one chunk to the next.
+
+It applies on high-latency links. Growth is limited because the timing of a single chunk is weak evidence of the link's
+bandwidth.
+"""
 
 RETRY_SHARE: Final = 0.4
-"""At the last chunk's speed, a larger chunk takes at most this share of ``snapshot_retry_s``. On a slow link it would
-otherwise hold up the heartbeats.
+"""The maximum fraction of ``snapshot_retry_s`` that an enlarged snapshot chunk may take to send.
+
+The time is estimated from the speed of the previous chunk. Without this limit, a large chunk would delay the heartbeats
+on a slow link.
 """
 
 SHRINK_FACTOR: Final = 4
-"""Where even ``snapshot_chunk_bytes`` take longer, chunks shrink by up to this factor: to half a second at 1 Mbit/s."""
+"""The maximum factor by which snapshot chunks shrink below ``snapshot_chunk_bytes`` on a very slow link.
+
+The smallest chunk then takes half a second at 1 Mbit/s.
+"""
 
 LATENCY_FACTOR: Final = 1.5
-"""They may always take this multiple of the quickest chunk's time, since shrinking does not help against latency."""
+"""Snapshot chunks are not shrunk as long as they take at most this multiple of the fastest chunk's time.
+
+Their time is then mostly latency, which smaller chunks would not reduce.
+"""
 
 SENDING_S: Final = 5.0
-"""A transfer counts as running for this long after its last chunk, which takes two seconds at 1 Mbit/s."""
+"""A snapshot transfer counts as running for this long after its latest chunk was sent.
+
+One chunk takes two seconds at 1 Mbit/s.
+"""
 
 
 @dataclass(slots=True)
 class _Peer:
-    """A peer that needs the entries after ``index``. ``log_bytes`` is ``Log.appended_bytes`` at its first pull, and
-    ``quickest_s`` the shortest time from a chunk to the pull of the next.
+    """The progress of one peer that downloads a snapshot, and then needs the log entries after ``index``.
+
+    ``log_bytes`` is the value of ``Log.appended_bytes`` when the peer requested the first chunk. ``quickest_s`` is the
+    shortest time so far between sending a chunk and receiving the request for the next.
     """
 
     index: int
@@ -56,7 +77,7 @@ class _Peer:
 
 
 class CatchUp:
-    """The peers that have pulled a snapshot from this leader, until they have all committed entries."""
+    """Tracks each peer that downloads a snapshot from this leader, until that peer has all committed entries."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -75,17 +96,22 @@ class CatchUp:
         return any(now - peer.advanced_at < SENDING_S for peer in self._peers.values())
 
     def backlog(self, node: NodeId) -> tuple[int, int] | None:
-        """Return the unsent bytes of the peer's snapshot, and the index after which it needs the log, if it has one."""
+        """Return the number of snapshot bytes still to be sent to ``node``, and the index after which it needs the log.
+
+        Returns None if the peer is not catching up from a snapshot.
+        """
         peer = self._peers.get(node)
         return None if peer is None else (peer.size_bytes - peer.offset - peer.chunk_bytes, peer.index)
 
     def sent_share(self, node: NodeId) -> float:
-        """How much of its snapshot the peer has been sent, or 0 if it pulls none."""
+        """Return the fraction of its snapshot that has been sent to ``node``, or 0 if it is not downloading one."""
         peer = self._peers.get(node)
         return 0.0 if peer is None else (peer.offset + peer.chunk_bytes) / max(1, peer.size_bytes)
 
     def chunk_bytes(self, node: NodeId, offset: int, log_bytes: int, now: float) -> int:
-        """Return how much to send to a peer that pulls at ``offset``."""
+        """Return the size of the next snapshot chunk for the peer ``node``, which has requested the data at
+        ``offset``.
+        """
         options = self._options
         peer = self._peers.get(node)
         if peer is None or offset != peer.offset + peer.chunk_bytes or now <= peer.advanced_at:
@@ -99,7 +125,10 @@ class CatchUp:
         return max(options.snapshot_chunk_bytes, min(wanted_bytes, timely_bytes, options.append_bytes))
 
     def _slow_link_bytes(self, peer: _Peer, took_s: float, timely_bytes: int) -> int:
-        """Return a size of at most the usual one. The second chunk is always smaller, to test whether that helps."""
+        """Return the size of the next snapshot chunk on a slow link, which is at most ``snapshot_chunk_bytes``.
+
+        The second chunk of a transfer is always smaller than that, to test whether smaller chunks arrive sooner.
+        """
         usual_bytes = self._options.snapshot_chunk_bytes
         if peer.quickest_s < NEVER:
             allowed_s = LATENCY_FACTOR * min(peer.quickest_s, took_s)
@@ -107,9 +136,11 @@ class CatchUp:
         return min(usual_bytes, max(timely_bytes, usual_bytes // SHRINK_FACTOR))
 
     def _long_link_bytes(self, peer: _Peer, took_s: float) -> int:
-        """Return a size that makes up for the round trip, but holds the link at most a heartbeat's interval longer than
-        the least size does. On a long link a larger chunk takes hardly more time than the quickest; on a narrow one it
-        does.
+        """Return the size of the next snapshot chunk, enlarged to compensate for a long round-trip time.
+
+        The enlarged chunk may occupy the link for at most one heartbeat interval longer than a chunk of the base size.
+        The bandwidth for that limit is estimated from the chunk times. On a link with high latency, a larger chunk
+        takes hardly longer than the fastest chunk did. On a link with low bandwidth it takes clearly longer.
         """
         least_bytes = self._options.snapshot_chunk_bytes
         heartbeat_s = self._options.heartbeat_s

@@ -2,7 +2,7 @@
 
 pysyncobj unpickles a configuration entry's command on every node. To make that safe, each change has exactly one valid
 (*canonical*) encoding. It is built from a template here, and is byte for byte what ``pickle.dumps(["add",
-"n1.3f9a2c1b"], 2)`` gives. Anything else is refused before the library sees it. Invariant: only pickles that match this
+"n1.3f9a2c1b"], 2)`` gives. Anything else is refused before pysyncobj sees it. Invariant: only pickles that match this
 template are ever unpickled.
 """
 
@@ -54,10 +54,12 @@ def is_change(command: bytes) -> bool:
 
 
 def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeId, ...]:
-    """Return the voters that result from applying ``entries`` to ``base_voters``, in the order of their addition.
+    """Return the voters that result from applying ``entries`` to ``base_voters``, in the order in which they were
+    added.
 
-    Applying a change twice is harmless. That is needed because a log always begins with two entries that are kept
-    although a checkpoint covers them (its *base*, see ``log``). ``base_voters`` may already include their effect.
+    Applying a change twice has no further effect. That is needed because ``base_voters`` may already include the effect
+    of the log's first two entries. A log always keeps those two entries, even though a checkpoint covers them (see
+    ``log``).
     """
     voters = dict.fromkeys(base_voters)
     for entry in entries:

@@ -18,8 +18,10 @@ import msgspec
 from dkv.errors import DkvError, StartupError
 
 NodeId = str
-"""A voter's identity, ``name.incarnation`` (``n1.3f9a2c1b``): a wiped disk makes a new incarnation, so no identity
-ever votes twice in a term."""
+"""A voter's identity, in the form ``name.incarnation`` (``n1.3f9a2c1b``).
+
+A node whose disk was wiped gets a new incarnation. So no identity can forget its vote and vote twice in a term.
+"""
 
 GroupId = int
 
@@ -78,7 +80,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def kept_index(self) -> int:
-        """The last index up to which the log's former entries are kept."""
+        """The last log index up to which this change leaves the previously stored entries in place."""
         return self.entries[0].index - 1 if self.entries else self.state.last_index
 
 
@@ -100,7 +102,8 @@ class GroupLog(Protocol):
 class StateMachine(Protocol):
     """The replicated state, to which committed entries are applied.
 
-    It is deterministic and total: the same entries give the same state and results on every node, and no entry raises.
+    It must be deterministic: the same entries give the same state and results on every node. Applying an entry must
+    never raise an exception.
     """
 
     @property
@@ -118,8 +121,9 @@ class StateMachine(Protocol):
         ...
 
     def tidy(self) -> bool:
-        """Do a few milliseconds of housekeeping after a turn. Return True if it is finished, and False if work is left
-        for the next turn.
+        """Do a few milliseconds of deferred housekeeping. Called after each iteration of the Raft loop.
+
+        Returns True if the housekeeping is finished, and False if work is left for the next iteration.
         """
         ...
 
@@ -143,9 +147,10 @@ class StateMachine(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class CheckpointHeader:
-    """The place of a checkpoint in its group's log: the checkpoint holds all entries up to and including ``last``.
+    """The position of a checkpoint in its group's log: it covers all entries up to and including ``last``.
 
-    ``previous`` and ``last`` become the log's two base entries when the checkpoint is installed as a snapshot.
+    ``previous`` is the entry before ``last``. When the checkpoint is installed as a snapshot, these two entries become
+    the whole log, because pysyncobj needs at least two.
     """
 
     cluster: str
@@ -219,7 +224,10 @@ class CheckpointStore(Protocol):
 
 
 class Ticket(Protocol):
-    """The callback for an operation's outcome. It is called at most once, and only after the turn's commit."""
+    """The callback that receives an operation's result or error.
+
+    It is called at most once, and only after the current iteration of the Raft loop has flushed the log to disk.
+    """
 
     def complete(self, value: Any) -> None: ...
     def fail(self, error: DkvError) -> None: ...

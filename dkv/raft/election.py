@@ -1,10 +1,10 @@
 """Leader election: the randomised timer (Raft §5.2), pre-vote (thesis §9.6) and leader stickiness (thesis §4.2.3).
 
-The library (pysyncobj) counts votes and decides. This module adds what the library lacks: pre-vote, stickiness, one
-vote per voter, and telling a deposed leader that its term is over.
+pysyncobj counts the votes and decides the election. This module adds what pysyncobj lacks: pre-vote, stickiness,
+counting only one vote per voter, and notifying a deposed leader that its term is over.
 
-Stickiness means that a node refuses votes and pre-votes while it has heard a leader within the minimum election
-timeout. So a node that receives nothing, was paused or was removed cannot depose a working leader.
+Stickiness means that a node refuses votes and pre-votes if it has received a message from a leader within the minimum
+election timeout. So a node that receives nothing, was paused or was removed cannot depose a working leader.
 """
 
 from __future__ import annotations
@@ -28,14 +28,18 @@ if TYPE_CHECKING:
 
 QUICK_DIVISOR = 4
 QUICK_TRIES = 3
-"""After the leader's process has closed its links, the election timeout is divided by ``QUICK_DIVISOR`` for
-``QUICK_TRIES`` tries. All followers then become candidates at about the same time, and the vote may be split. A quarter
-of the timeout is still many round trips of any network that dkv is made for.
+"""How many election attempts use a shortened timeout after the leader's process has closed its links.
+
+In that case all followers become candidates at about the same time, so the vote may be split and need a fast retry. The
+timeout is divided by ``QUICK_DIVISOR``. A quarter of the timeout is still many round trips on any network that dkv is
+designed for.
 """
 
 SILENCE_SHARE = 0.75
-"""A leader that has run for this share of ``check_quorum_s`` without a message from anyone assumes that it can only
-send. That is twice the longest time between an idle follower's replies.
+"""The fraction of ``check_quorum_s`` without any incoming message after which a leader assumes it cannot receive.
+
+Only time in which the leader's process was running counts. The resulting time is twice the longest interval between an
+idle follower's replies.
 """
 
 
@@ -83,16 +87,17 @@ class Elections:
         self.rearm(now)
 
     def lost_leader(self, now: float) -> None:
-        """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
+        """Handle the leader's process closing its connection: stop refusing votes, and shorten the election timer."""
         self.leader_heard_at = float("-inf")
         self._quick_tries = QUICK_TRIES
         self._may_defer = True
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
 
     def defer_to_rival(self, now: float) -> None:
-        """Let a rival go first, since after ``lost_leader`` all followers campaign at once and could split the vote.
+        """Cancel this node's pre-vote and postpone its election, so that another candidate can win.
 
-        This is done only once, because the rival may be one that hears no answers.
+        This is needed because after ``lost_leader`` all followers campaign at once, and could split the vote. A node
+        defers only once, because the other candidate may be unable to receive the answers to its requests.
         """
         if self._may_defer:
             self._may_defer = False
@@ -100,11 +105,16 @@ class Elections:
             self.deadline = now + self._options.election_timeout_min_s / QUICK_DIVISOR
 
     def hears_leader(self, now: float) -> bool:
-        """Whether the leader was heard within the maximum election timeout, and may still be named as the leader."""
+        """Return whether a message from the leader arrived within the maximum election timeout.
+
+        Only then does this node still report it as the leader.
+        """
         return now - self.leader_heard_at < self._options.election_timeout_max_s
 
     def refuses_votes(self, now: float) -> bool:
-        """Whether the leader was heard within the minimum election timeout, so that votes are refused."""
+        """Return whether this node refuses votes, because a leader's message arrived within the minimum election
+        timeout.
+        """
         return now - self.leader_heard_at < self._options.election_timeout_min_s
 
     def begin_pre_vote(self, term: int, me: NodeId, now: float) -> None:
@@ -157,10 +167,14 @@ class Candidate:
         self._is_connected = is_connected
         self._send = send
         self.has_heard = False
-        """Set for every message, and cleared by ``step``. A flag costs less than reading the clock."""
+        """Whether any message has arrived since the last ``step``. Setting a flag is cheaper than reading the clock."""
         self._heard_at = clock.now()
         self.hears_nobody = False
-        """Such a leader may still be heard. It sends no appends, which would keep its followers from replacing it."""
+        """Whether this replica is a leader that has received no message for so long that it assumes it can only send.
+
+        Its messages may still reach the followers. So it sends no appends, because those would keep the followers from
+        electing another leader.
+        """
         self._has_timeout_now = False
         self._transferred = False
         self.elections = Elections(options, rng, clock.now())
@@ -173,7 +187,11 @@ class Candidate:
         return self._library.is_leader or self.elections.refuses_votes(self._clock.now())
 
     def step(self, now: float, last_tick_at: float) -> None:
-        """Start a pre-vote that is due, or the election after a won pre-vote or a TimeoutNow. Call before the tick."""
+        """Run the election timer. Call this before each pysyncobj tick.
+
+        If the timer has expired, a pre-vote round starts. The real election starts once the pre-vote is won, or after a
+        TimeoutNow message.
+        """
         # A gap of over half the minimum election timeout since the last tick means that this node was paused. The
         # leader's messages may still be unread, so restart the timer. A lone voter is exempt: it was only busy loading
         # its state, and would wait a second for no reason.
@@ -214,10 +232,10 @@ class Candidate:
         self.elections.heard_leader(self._clock.now())
 
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
-        """Answer a pre-vote, without changing term or vote.
+        """Answer a pre-vote request, without changing this replica's term or vote.
 
-        A pre-vote from the leader itself says that it hears nobody, or has stepped down. Its followers need not wait
-        out the election timeout as well.
+        A pre-vote from the current leader means that the leader receives no messages, or has stepped down. Its
+        followers then do not wait for their own election timeout.
         """
         if sender == self._library.leader and request.term >= self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
@@ -248,22 +266,27 @@ class Candidate:
             self._has_timeout_now = True
 
     def on_higher_term(self, sender: NodeId, term: int) -> None:
-        """Adopt a higher term, but only from a voter or a learner. A learner with a higher term would otherwise never
-        follow this leader.
+        """Adopt a higher term that ``sender`` reports, but only if the sender is a voter or a learner.
+
+        Learners are included because a learner with a higher term would otherwise never follow this leader.
         """
         if term > self._library.term and (sender in self._log.voters or sender in self._learners):
             self._library.adopt_term(sender, term)
 
     def refuses_old(self, sender: NodeId, term: int) -> bool:
-        """Whether ``term`` is outdated. If so, send ``HigherTerm``, since the library would not answer at all."""
+        """Return whether a message's ``term`` is outdated. If so, reply with ``HigherTerm``, as pysyncobj would not
+        reply.
+        """
         if term >= self._library.term:
             return False
         self._send(sender, HigherTerm(self._library.term))
         return True
 
     def sends(self, node: NodeId, message: RequestVote | Vote) -> None:
-        """Send a vote or vote request that the library has produced. A vote restarts the election timer, and a request
-        gets its ``transfer`` flag if the leader asked for this election.
+        """Send a vote or a vote request that pysyncobj has produced.
+
+        Sending a vote restarts the election timer. A vote request gets the ``transfer`` flag if the previous leader
+        asked for this election.
         """
         if isinstance(message, Vote):
             self.elections.voted(self._clock.now())

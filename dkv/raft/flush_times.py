@@ -1,11 +1,13 @@
 """Tracks how long a node's latest disk commits took, and decides whether the disk counts as slow. Does no I/O.
 
-The ``Host`` commits in a thread while the disk is slow, and ``dkv.leadership.slowness`` compares the nodes' times.
+The ``Host`` commits in a thread while the disk is slow, and ``dkv.leadership.slowness`` compares the times of different
+nodes.
 
-A commit in a thread waits for the interpreter's lock after each system call, and then for the event loop. Beside a busy
-loop, one of 1 ms takes 30 or more. The thread is still worth having, since it lets reads pass large commits, but the
-node must not hand over for that time. So for the comparison such a *contended* commit counts as no longer than the last
-uncontended one, and now and then a commit runs on the event loop as a *check*.
+A commit in a thread has to wait for the GIL after each system call, and then for the event loop. If the event loop is
+busy, a commit of 1 ms takes 30 ms or more. Such a commit is called *contended*. The thread is still useful, because
+reads need not wait for large commits. But the node must not give up its leadership because of that extra time. So in
+the comparison with other nodes, a contended commit counts as taking no longer than the last uncontended one. To keep
+that value current, a commit occasionally runs on the event loop, which is called a *check*.
 """
 
 from __future__ import annotations
@@ -22,25 +24,34 @@ SLOW_FOR_S = 5.0
 """After one commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
 QUICK_S: Final = 0.001
-"""The disk also counts as slow while none of the last commits was quicker than this. A thread adds a tenth to such a
-commit, and spares every read the wait for it.
+"""The disk counts as slow if even the fastest of the recent commits took longer than this.
+
+Commits then run in a thread. That makes such a commit a tenth slower, but no read has to wait for it.
 """
 
 TYPICAL_S_MAX: Final = 0.008
-"""A disk with some quick commits still counts as slow while most take longer than this, as large ones do. On the event
-loop they would hold up reads, and new connections, of which each pass of the loop accepts only a few.
+"""The disk counts as slow if most recent commits took longer than this, even if some were fast.
+
+That happens with large commits. On the event loop they would delay reads. They would also delay new connections,
+because each iteration of the loop accepts only a few.
 """
 
 KEPT_S: Final = 60.0
 """Durations are forgotten when no commit has followed for this long, since the disk may have recovered meanwhile."""
 
 CONTENDED_SHARE: Final = 0.5
-"""A commit in a thread is contended if the event loop ran for more than this share of its duration."""
+"""The fraction of a threaded disk commit's duration for which the event loop may run without distorting its timing.
+
+Above this fraction the commit counts as *contended*: its duration includes waiting for the GIL.
+"""
 
 CHECK_FACTOR: Final = 10.0
 CHECK_INTERVAL_S_MIN: Final = 0.2
-"""A check follows a contended commit after ``CHECK_FACTOR`` times its duration, or this interval if that is longer. So
-checks hold up the event loop for less than a tenth of its time, and for a hundredth if a flush takes 2 ms.
+"""The minimum delay before a disk commit is run on the event loop, to time the disk without GIL contention.
+
+Such a check follows a threaded commit that had to compete for the GIL. The delay is ``CHECK_FACTOR`` times that
+commit's duration, or this value if it is greater. So checks block the event loop for less than a tenth of the time, and
+for a hundredth if a flush takes 2 ms.
 """
 
 
@@ -55,10 +66,10 @@ class FlushTimes:
         self._outlier_s = self._uncontended_s = 0.0
         self._check_at = NEVER
         self.quickest_s = 0.0
-        """The quickest of these commits, which is about what a flush of this disk takes."""
+        """The duration of the fastest recent commit, which approximates the time that this disk needs for a flush."""
 
     def record(self, duration_s: float, now: float, loop_ran_s: float = 0.0) -> None:
-        """Note a commit, during which the event loop has used ``loop_ran_s`` of processor time."""
+        """Record the duration of a disk commit. ``loop_ran_s`` is the CPU time that the event loop used meanwhile."""
         if loop_ran_s > CONTENDED_SHARE * duration_s:
             self._check_at = min(self._check_at, now + max(CHECK_FACTOR * duration_s, CHECK_INTERVAL_S_MIN))
         else:
@@ -88,8 +99,10 @@ class FlushTimes:
         return self._outlier_s if now < self._outlier_until else 0.0
 
     def recent_s(self, now: float) -> list[float]:
-        """Return the times for the comparison, oldest first, or an empty list after ``KEPT_S`` without a commit. Until
-        the process has made ``SAMPLES`` commits, the missing times are 0.
+        """Return the recent disk commit times, oldest first, for comparison with other nodes.
+
+        The list is empty if there was no commit for ``KEPT_S``. Until the process has made ``SAMPLES`` commits, the
+        missing times are 0.
         """
         if now - self._recorded_at > KEPT_S:
             return []

@@ -1,7 +1,7 @@
-"""Handles the leader's AppendEntries and snapshot notices at a follower.
+"""Handles the leader's AppendEntries and SnapshotNotice messages on a follower.
 
-``Guard`` checks each append before it is passed to the library (pysyncobj). A *turn* is one pass of the node's Raft
-work (``host``), in which the replica is ticked once.
+``Guard`` checks each append before it is passed to pysyncobj. A *turn* is one iteration of the node's Raft loop
+(``host``), in which the replica is ticked once.
 """
 
 from __future__ import annotations
@@ -23,14 +23,18 @@ from dkv.runtime.clock import NEVER, Clock
 M = TypeVar("M", bound=StateMachine)
 
 RECENT_READ_S: Final = 1.0
-"""For this long after a client has watched or read without asking the leader, a follower expects that again. Meanwhile
-it applies entries at once, and asks the leader to include it in every round of appends.
+"""For how long after a watch or a local read a follower keeps itself fully up to date, expecting further ones.
+
+A local read is one that does not ask the leader. During this time the follower applies entries at once, and asks the
+leader to include it in every round of appends.
 """
 
 
 APPLIED_FIRST_BYTES_MAX: Final = 1024
-"""Committed entries up to this size, a handful of sets, are applied before a new entry is answered. That takes no
-longer than a turn of their own would.
+"""The maximum size of committed entries that a follower applies before it acknowledges newly received entries.
+
+That is a handful of sets. Applying so few takes no longer than the extra iteration of the Raft loop that would be
+needed to apply them afterwards.
 """
 
 
@@ -71,9 +75,14 @@ class Follower(Generic[M]):
         """
         self._read_at = float("-inf")
         self._lazy_reply: AppendReply | None = None
-        """The last reply to the leader, if it said that this follower is lazy."""
+        """The last reply sent to the leader, if it had the ``lazy`` flag (no client reads here, so appends may be
+        delayed).
+        """
         self.apply_s = apply_s
-        """``Options.apply_s``. Set it to 0 to have entries applied at once, even if no client reads here."""
+        """The minimum interval between applying entries while no client reads at this follower (``Options.apply_s``).
+
+        Set it to 0 to have entries always applied at once.
+        """
         self._applied_at = float("-inf")
         self.deferred_index = 0
         """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
@@ -83,8 +92,10 @@ class Follower(Generic[M]):
         """The log's last index at the last tick."""
 
     def defers(self, now: float, *, is_awaited: bool) -> bool:
-        """Whether this tick should leave committed entries unapplied, because no client reads at this follower.
-        ``is_awaited`` says that a read waits for one of them.
+        """Return whether this tick should postpone applying committed entries, because no client reads at this
+        follower.
+
+        ``is_awaited`` is true if a read is waiting for one of those entries.
         """
         library = self._library
         if library.is_leader or library.commit_index <= library.applied_index or self.has_postponed_tick:
@@ -98,15 +109,20 @@ class Follower(Generic[M]):
 
     @property
     def apply_due(self) -> float:
-        """The time by which deferred entries must be applied. Under a busy leader, an append causes a turn sooner."""
+        """Return the latest time at which postponed entries must be applied, or ``NEVER`` if there are none.
+
+        If the leader is busy, its next append causes them to be applied sooner.
+        """
         return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
-        """Return whether to postpone this tick. If so, set ``has_postponed_tick``, which starts the next turn at once.
+        """Return whether this follower should acknowledge new entries first, and postpone the tick that applies older
+        ones.
 
-        The leader is waiting for the reply to new entries that are not committed, so the follower writes those and
-        replies first, and applies the older, committed entries afterwards. That is worth a second turn only if those
-        take longer to apply than a turn does.
+        The leader is waiting for that acknowledgement, so the follower writes the new entries and replies before it
+        applies the committed ones. This needs a second iteration of the Raft loop, so it is done only if applying would
+        take longer than an iteration. A result of True also sets ``has_postponed_tick``, which starts the next
+        iteration at once.
         """
         self.has_postponed_tick = (
             not self.has_postponed_tick
@@ -118,7 +134,7 @@ class Follower(Generic[M]):
         return self.has_postponed_tick
 
     def _unapplied_bytes(self) -> int:
-        """Return the size of the committed entries that are not applied, counted only up to the limit."""
+        """Return the size of the committed but unapplied entries. Counting stops above ``APPLIED_FIRST_BYTES_MAX``."""
         size_bytes = 0
         index = self._library.applied_index
         while index < self._library.commit_index and size_bytes <= APPLIED_FIRST_BYTES_MAX:
@@ -127,10 +143,10 @@ class Follower(Generic[M]):
         return size_bytes
 
     def on_append(self, sender: NodeId, message: AppendEntries) -> None:
-        """Check an append and pass it to the library.
+        """Check an AppendEntries message and pass it to pysyncobj.
 
-        Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` if the leader contradicts a
-        committed entry, and ``Damaged`` if this replica has lost entries that it acknowledged.
+        Raises ``BadMessage`` for invalid entries, which pysyncobj must not see. Raises ``FatalError`` if the leader
+        contradicts a committed entry, and ``Damaged`` if this replica has lost entries that it had acknowledged.
         """
         if self._candidate.refuses_old(sender, message.term):
             return
@@ -146,8 +162,10 @@ class Follower(Generic[M]):
         self._note_lag(message)
 
     def take_idle_heartbeat(self, sender: NodeId, message: AppendEntries) -> bool:
-        """If the message says only that the known leader is still there, and no client reads here, note it and return
-        True. Otherwise change nothing.
+        """The fast path for a plain heartbeat. Return True if the message was handled, and otherwise change nothing.
+
+        It applies if the message comes from the known leader and carries nothing new, and no client reads at this
+        follower.
         """
         library = self._library
         last = self._log.last_position
@@ -196,7 +214,7 @@ class Follower(Generic[M]):
         self._state.install(ready)
 
     def judge(self, reply: AppendReply) -> AppendReply | None:
-        """Return the library's reply to the current append as corrected by the guard, or None if none is needed."""
+        """Return pysyncobj's reply to the current append, corrected by ``Guard``, or None if no reply is needed."""
         if reply.success and self._answering is not None and self._answering.quiet:
             return None
         if self.was_read:
@@ -210,18 +228,27 @@ class Follower(Generic[M]):
 
     @property
     def must_request_updates(self) -> bool:
-        """Whether a client has begun to watch or read here, while the leader takes this follower for lazy."""
+        """Whether this follower must ask the leader to stop delaying its appends.
+
+        That is the case if a client has begun to watch or read here since the follower last reported that it has no
+        readers.
+        """
         return self.was_read and self._lazy_reply is not None
 
     def note_local_reader(self) -> bool:
-        """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
-        date. Return whether the leader has yet to be told, which the next turn does.
+        """Record that a client watches at this follower, or reads its local state, so that the leader keeps it up to
+        date.
+
+        Returns True if the leader still has to be notified of that, which happens in the next iteration of the Raft
+        loop.
         """
         self.was_read = True
         return self.must_request_updates
 
     def request_updates(self) -> None:
-        """Repeat the last reply without its ``lazy``, so that the leader sends at once what it has held back."""
+        """Resend the last reply without its ``lazy`` flag, so that the leader at once sends the entries that it held
+        back.
+        """
         last = self._lazy_reply
         self._lazy_reply = None
         leader = self._library.leader
@@ -234,7 +261,11 @@ class Follower(Generic[M]):
         self._heard_leader()
 
     def _note_lag(self, message: AppendEntries) -> None:
-        """A new leader's commit index may be outdated until it has committed an entry of its own term (Raft §8)."""
+        """Record the leader's commit index, to estimate how far this follower is behind.
+
+        It is ignored until the leader has committed an entry of its own term, because before that a new leader's commit
+        index may be outdated (Raft §8).
+        """
         if self._log.term_at(self._library.commit_index) == message.term:
             self.lag.heard(message.commit_index, self._library.applied_index, self.heard_at)
 

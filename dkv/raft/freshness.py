@@ -19,7 +19,11 @@ from dkv.runtime.clock import Clock
 
 
 class Freshness:
-    """One replica's view. The replica sets ``ticked_at``, and ``up`` has the peers to which it has a sending link."""
+    """Estimates how up to date one replica is: whether it has a leader, and how old its applied state may be.
+
+    The replica keeps ``ticked_at`` set to the time of its last tick. ``up`` holds the peers to which it has an outbound
+    link.
+    """
 
     def __init__(
         self,
@@ -47,15 +51,17 @@ class Freshness:
         self._opened_at = clock.now()
         self.ticked_at = self._opened_at
         self.confirmation_s_max = options.check_quorum_s + 3 * options.heartbeat_s
-        """The time within which a leader either answers a request for a read index, or steps down and falls silent."""
+        """The maximum time until a leader either answers a request for a read index, or steps down and stops
+        sending.
+        """
 
     @property
     def leader(self) -> NodeId | None:
-        """The current leader, or None once it is no longer heard. Everything that reports a leader uses this.
+        """The current leader, or None if its messages have stopped arriving. All code that reports a leader uses this.
 
-        The library remembers a term's leader until the next term begins, which never happens without a majority. A
-        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others no longer regard
-        it as their leader.
+        pysyncobj's own value is not used, because pysyncobj remembers a term's leader until the next term begins, and
+        without a majority that never happens. A leader whose Raft loop has stalled (on a full disk) sends nothing. It
+        then returns None too, assuming that the others no longer regard it as their leader.
         """
         now = self._clock.now()
         if self._library.is_leader:
@@ -81,7 +87,9 @@ class Freshness:
         return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
 
     def led_until(self, now: float) -> float:
-        """Return until when the group counts as having a leader with a majority, if no further message arrives."""
+        """Return the time until which the group is assumed to have a leader with a majority, if no further message
+        arrives.
+        """
         if self._library.is_leader:
             heard_at = self._leadership.majority_heard_at(self._me, now)
         else:
@@ -91,19 +99,26 @@ class Freshness:
 
     @property
     def has_loaded(self) -> bool:
-        """Whether this replica has applied all that its disk knew to be committed."""
+        """Whether this replica has applied all entries up to the commit index that it found on its disk at startup."""
         return self._library.applied_index >= self._stored_commit_index
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether this replica has applied the commit index that it first heard from a leader, or its own as one."""
+        """Whether this replica has caught up since it started.
+
+        A follower must have applied the first commit index that it received from a leader. A leader must have applied
+        its own commit index.
+        """
         if self._leadership.can_serve_reads:
             return self._library.applied_index >= self._library.commit_index
         return 0 <= self._follower.first_commit_index <= self._library.applied_index
 
     @property
     def state_age_s(self) -> float:
-        """How long ago this replica heard the newest commit index that it has applied. It is 0 at a working leader."""
+        """How old the applied state may be: the time since the newest commit index that is now applied was received.
+
+        It is 0 on a working leader.
+        """
         library = self._library
         now = self._clock.now()
         if not library.is_leader or self._log.term_at(library.applied_index) != library.term:  # A new leader may lag.
@@ -112,12 +127,18 @@ class Freshness:
         return now - min(worked_at, self.votes_refused_until(now))
 
     def votes_refused_until(self, now: float) -> float:
-        """Return until when a majority refuses to elect another leader, judging by its last replies to this one."""
+        """Return the time until which no other node can be elected, based on the voters' last replies to this leader.
+
+        Until then, a majority of the voters refuses to vote for another candidate.
+        """
         return self._leadership.majority_heard_at(self._me, now) + self._options.election_timeout_min_s
 
     @property
     def current_at(self) -> float:
-        """The time before which all acknowledged writes are applied here, unless the leader's messages were delayed."""
+        """The time as of which this replica is up to date: all writes acknowledged before it have been applied here.
+
+        This is an estimate, which is too optimistic if the leader's messages were delayed in the network.
+        """
         age_s = self.state_age_s
         heard_at = self._clock.now() - age_s
         if self._leadership.can_serve_reads:
@@ -125,7 +146,9 @@ class Freshness:
         return min(heard_at, self._follower.lag.backlog_since) - self._stale_leader_window_s()
 
     def _stale_leader_window_s(self) -> float:
-        """Return for how long this replica may still hear a leader after the other voters have replaced it."""
+        """Return for how long this replica may keep receiving messages from a leader that the other voters have
+        replaced.
+        """
         options = self._options
         voters = self._log.voters
         others = len(voters) - 1 - (self._me in voters)

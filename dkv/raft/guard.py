@@ -1,9 +1,9 @@
-"""Checks and corrects the messages that go into pysyncobj ("the library") and the replies that come out.
+"""Checks and corrects the messages that go into pysyncobj, and the replies that come out of it.
 
 pysyncobj 0.3.17 truncates entries that match the leader's, trusts commit indexes that it did not check, sends replies
-without a term, and counts votes instead of voters. Any of these faults loses acknowledged writes. Each rule against
-them is one method here, and ``docs/internals/raft.md`` has the faults with their rules. The library still decides, but
-is never shown a message that it would handle wrongly. This module does no I/O.
+without a term, and counts votes instead of voters. Each of these bugs can lose acknowledged writes. Each rule against
+them is one method here, and ``docs/internals/raft.md`` lists the bugs with their rules. pysyncobj still makes the
+decisions, but it never receives a message that it would handle wrongly. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ class LogView(Protocol):
 
 
 class Judged(msgspec.Struct, frozen=True, gc=False):
-    """An append as corrected for the library, with what the reply to it may claim.
+    """An AppendEntries message as corrected for pysyncobj, with the facts needed to correct pysyncobj's reply.
 
-    ``proven_index``: our log equals the leader's up to here, if the library accepts the append.
-    ``mismatch``: the library will refuse, because the logs differ at ``previous_index``, or ours ends before it.
+    ``proven_index`` is the index up to which this replica's log equals the leader's, if pysyncobj accepts the append.
+    ``mismatch`` says that pysyncobj will refuse the append, because the logs differ at ``previous_index`` or this
+    replica's log ends before that index.
     """
 
     message: AppendEntries
@@ -44,7 +45,10 @@ class Judged(msgspec.Struct, frozen=True, gc=False):
 
 
 class Guard:
-    """Applies the rules for one replica. ``commit_index`` is always this replica's own at the time of the call."""
+    """Checks and corrects the messages into and out of one replica's pysyncobj engine, to work around its bugs.
+
+    In all methods, the argument ``commit_index`` is this replica's own commit index at the time of the call.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -55,7 +59,7 @@ class Guard:
     def check_entries(self, message: AppendEntries) -> None:
         """Raise ``BadMessage`` unless the entries are consecutive and of a known kind.
 
-        The library unpickles configuration entries, so these must have the one encoding that
+        pysyncobj unpickles configuration entries, so these must have the one encoding that
         ``configuration.decode_change`` accepts.
         """
         index = message.previous_index
@@ -74,11 +78,11 @@ class Guard:
                     raise BadMessage(str(error)) from None
 
     def check_memory(self, message: AppendEntries, log: LogView, term: int) -> None:
-        """Raise ``Damaged`` if this replica has acknowledged more to the leader than its log and ``term`` now hold.
+        """Raise ``Damaged`` if this replica's log or ``term`` is behind what it has already acknowledged to the leader.
 
         Within a term, a follower never drops entries that it has acknowledged. If they are gone, its files were rolled
-        back, for example to a snapshot of a virtual machine. Such files are consistent in themselves, so only the
-        leader's ``acknowledged_index`` reveals the loss.
+        back, for example to a snapshot of a virtual machine. Such files are internally consistent, so only the leader's
+        ``acknowledged_index`` reveals the loss.
         """
         if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
@@ -109,10 +113,11 @@ class Guard:
         return _follower(message, log.first_index, term, message.entries[known:])
 
     def skip_matching(self, message: AppendEntries, log: LogView, commit_index: int) -> AppendEntries:
-        """Drop the entries that our log has already (Raft §5.3, Figure 2 step 3: delete only on conflict).
+        """Remove from the message the entries that the log already has (Raft §5.3, Figure 2 step 3).
 
-        The library first deletes whatever follows ``previous_index``. A repeated message would make it forget entries
-        that were acknowledged through a later one.
+        Raft deletes entries only on a conflict, but pysyncobj always deletes everything after ``previous_index`` first.
+        So a duplicate of an old message would make it drop entries that it had acknowledged in reply to a later
+        message.
         """
         matching = 0
         for entry in message.entries:
@@ -150,7 +155,11 @@ class Guard:
     # ---- replies to appends
 
     def judge_reply(self, reply: AppendReply, judged: Judged | None, commit_index: int) -> AppendReply:
-        """Correct the library's reply: claim only what the append proved, or name the first index that may differ."""
+        """Correct pysyncobj's reply to an append.
+
+        A success acknowledges only the entries that the append proved to match. A request to resend names the first
+        index at which the logs may differ.
+        """
         if judged is None:
             return reply
         if reply.success:
@@ -160,16 +169,18 @@ class Guard:
         return reply
 
     def claim_proven(self, reply: AppendReply, judged: Judged) -> AppendReply:
-        """Acknowledge only up to ``proven_index``. The library's reply would cover entries that this leader never
-        sent.
+        """Build a reply that acknowledges entries only up to ``proven_index``, the last index known to match the
+        leader's.
+
+        pysyncobj's own reply would also cover entries that this leader never sent.
         """
         return AppendReply(reply.term, judged.proven_index + 1, success=True, reset=False)
 
     def reset_to_commit(self, reply: AppendReply, commit_index: int) -> AppendReply:
-        """Ask the leader to resend from just after the commit index, up to which the logs are identical.
+        """Ask the leader to resend from just after the commit index, up to which the two logs are identical.
 
-        That takes one round trip. Left alone, the library steps back one entry per heartbeat, or alternates between two
-        answers for ever.
+        That takes one round trip. Without this correction, pysyncobj steps back one entry per heartbeat, or alternates
+        between two answers forever.
         """
         return AppendReply(reply.term, commit_index + 1, success=False, reset=True)
 
@@ -180,12 +191,12 @@ class Guard:
     # ---- votes
 
     def accepts_vote(self, vote_term: int, sender: NodeId, term: int) -> bool:
-        """Whether a vote counts: it must be of this term, and the sender's first in it.
+        """Return whether a vote counts: it must be for the current term, and the sender's first vote in that term.
 
-        The sender need not be checked against the voters. A vote answers a request of its term, and a candidate sends
-        requests once per term, only to the voters in its log. That log, and so its voters, cannot change until the term
-        is over or the candidate follows a leader, and in both cases the library stops counting votes. The simulator
-        checks after each turn that the library asks exactly the log's voters.
+        There is no need to check that the sender is a voter. A vote answers a request of the same term, and a candidate
+        sends requests once per term, only to the voters in its log. That log, and therefore the set of voters, cannot
+        change until the term is over or the candidate follows a leader. In both cases pysyncobj stops counting votes.
+        The simulator checks after each iteration of the Raft loop that pysyncobj asks exactly the log's voters.
         """
         ballot = (vote_term, sender)
         if vote_term != term or ballot in self._votes:

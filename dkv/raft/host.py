@@ -1,25 +1,26 @@
-"""Drives all Raft groups of this node in *turns*, which share one disk commit and one write to each peer.
+"""Drives all Raft groups of this node in *turns*. In one turn they share one disk commit and one write per peer.
 
 A turn runs these steps for the groups that have work:
 
-1. Deliver the messages that came in, and take the proposals and reads of each group's ``Source``.
+1. Deliver the received messages, and take the proposals and reads from each group's ``Source``.
 2. Tick the replicas.
-3. Send the messages that need not wait for the disk (``messages.EARLY``), so that all nodes' disks write at once.
+3. Send the messages that need not wait for the disk (``messages.EARLY``), so that all nodes write to their disks at the
+same time.
 4. Commit the logs of all groups to disk, once.
 5. Send the other messages, and pass the outcomes of requests to their callbacks (*tickets*).
 
-Invariant: no vote and no reply to an append leaves before the commit has returned.
+Invariant: no vote and no reply to an append is sent before the disk commit has returned.
 
-Unless the disk is very quick, step 4 runs in a thread. Meanwhile the node goes on with reads (``Replica.serve_reads``),
-and answers the writes of earlier turns as they find their majority (``Replica.advance``). It sends no heartbeats, so a
-leader whose disk hangs is voted out.
+Unless the disk is very fast, step 4 runs in a thread. Meanwhile the node keeps serving reads (``Replica.serve_reads``),
+and answers the writes of earlier turns as soon as a majority has them (``Replica.advance``). It sends no heartbeats
+during that time, so a leader whose disk hangs is replaced by an election.
 
-Reads need no turn, since they write nothing: between two turns they are served in the same way. Nor does a reply to an
-append, unless it completes a majority.
+Reads need no turn, because they write nothing. Between two turns they are served in the same way as during step 4. A
+reply to an append needs no turn either, unless it completes a majority.
 
-Events (``wake``) and the replicas' timers cause turns. At most one turn is scheduled, so frames and proposals that
-arrive before it share it and its fsync. A full disk *stalls* the node: nothing is sent or answered until the same
-commit succeeds. A broken invariant ends the node.
+Turns are triggered by events (``wake``) and by the replicas' timers. At most one turn is scheduled at a time, so all
+frames and proposals that arrive before it runs share that turn and its fsync. A full disk *stalls* the node: nothing is
+sent or answered until the same commit succeeds. A broken invariant stops the node.
 """
 
 from __future__ import annotations
@@ -66,9 +67,11 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INBOX_BYTES_MAX = 64 * 1024 * 1024
-"""The limit on the bytes of received frames that wait for a turn. A turn takes them all, so the limit is reached only
-during a stalled or slow commit. It allows for the largest frames of several peers. Beyond that the node is seconds
-behind, and Raft resends what is dropped.
+"""The maximum total size of the received frames that wait for the next iteration of the Raft loop.
+
+Each iteration takes all waiting frames, so the limit is reached only while a disk commit is stalled or slow. It has
+room for the largest frames of several peers. A node that exceeds it is seconds behind. Further frames are dropped, and
+Raft resends them.
 """
 
 STALL_RETRY_S = 0.1
@@ -76,36 +79,53 @@ STALL_RETRY_S = 0.1
 
 ALL_GROUPS: GroupId = -1
 TIMER_COALESCE_S: Final = 0.03
-"""When the timer fires, groups that are due within this time join the turn, and so stay in step. An idle node then
-makes one turn, and one write to each peer, for all its groups.
+"""When the Raft timer fires, groups whose own timers are due within this time are processed too.
+
+That keeps the groups' timers aligned. An idle node then needs only one iteration of the Raft loop, and one write to
+each peer, for all its groups.
 """
 LINGER_PASSES = 2
 LINGER_PASSES_MAX = 8
-"""A scheduled turn *lingers* to collect more writes: it waits for ``LINGER_PASSES`` passes of the event loop after the
-latest write, and for at most ``LINGER_PASSES_MAX`` passes in total.
+"""The maximum number of event loop iterations for which a Raft turn is delayed to collect more writes.
 
-The node never sleeps for this. Two passes are needed because a request over TLS is served one pass after it was read. A
-commit costs as much as twenty sets, and within eight passes nearly all clients that the last commit answered have sent
-their next write.
+A *turn* is one iteration of the Raft loop, with one disk commit. A scheduled turn waits until ``LINGER_PASSES`` event
+loop iterations have passed since the latest write, up to this total. The node never sleeps for this. ``LINGER_PASSES``
+is two because a request over TLS is served one iteration after it was read.
+
+Waiting pays off because a disk commit costs as much as twenty sets. Within eight iterations, nearly all clients that
+were answered after the last commit have sent their next write.
 """
 LINGER_S_MAX: Final = 0.025
-"""Nor does a turn linger for longer than this, a quarter of a heartbeat, however few passes that were."""
+"""The maximum time for which the next Raft iteration is delayed to collect more writes: a quarter of a heartbeat.
+
+It applies even if fewer than ``LINGER_PASSES_MAX`` event loop iterations have passed.
+"""
 AFTER_TURN_INTERVAL_S: Final = 0.08
-"""Turns that only exchange messages run the ``after_turn`` callbacks at most this often. Otherwise the callbacks would
-be a third of such a turn's cost.
+"""The minimum interval between runs of the ``after_turn`` callbacks, while the Raft loop only exchanges messages.
+
+Otherwise the callbacks would be a third of the cost of such an iteration.
 """
 TURNLESS_S: Final = 0.3
-"""An idle follower takes the heartbeats that it does not answer without a turn, which saves a fifth of its work. That
-delays the ``after_turn`` callbacks by at most this time and a heartbeat.
+"""For how long an idle follower may handle heartbeats that need no reply without running the full Raft loop.
+
+This shortcut saves a fifth of an idle follower's work. It delays the ``after_turn`` callbacks by at most this time plus
+one heartbeat interval.
 """
 ARRIVING_INTERVAL_S: Final = 0.02
-"""A peer's arriving bytes are reported to the groups at most this often: a fraction of a heartbeat."""
+"""The minimum interval at which the Raft groups are notified that a large message from a peer is still arriving.
+
+It is a fraction of the heartbeat interval.
+"""
 LARGE_FRAME_BYTES: Final = 4096
-"""A whole frame of this size counts as arriving bytes too, since a series of them delays the other groups."""
+"""The size from which a completely received frame counts as contact with its sender for all Raft groups.
+
+It is then treated like a large frame that is still arriving, because a series of such frames also delays the other
+groups' heartbeats.
+"""
 
 
 class Durable(Disk, Protocol):
-    """What the turn needs of the node's storage."""
+    """The storage interface that the Raft loop needs to flush the logs to disk."""
 
     def has_work(self) -> bool:
         """Whether ``commit`` would touch the disk."""
@@ -120,11 +140,13 @@ class Source(Protocol):
     """The supplier of a group's proposals and reads, which is the group's store."""
 
     def hand_over(self, replica: Replica[Any]) -> None:
-        """Propose and read what was collected since the last turn."""
+        """Pass to ``replica`` the proposals and reads that were collected since the last iteration of the Raft loop."""
         ...
 
     def hand_over_reads(self, replica: Replica[Any]) -> None:
-        """Pass on only the reads, between two turns or while a slow commit runs."""
+        """Pass only the collected reads to ``replica``. Called between Raft loop iterations, or during a slow disk
+        commit.
+        """
         ...
 
     def has_large_writes(self) -> bool:
@@ -153,7 +175,10 @@ class Channel(Protocol):
 
 
 class _HostedGroup:
-    """A group's replica and source. The group joins the next turn if it ``has_work``, or if its timer is ``due``."""
+    """One Raft group on this node: its replica, and the source of its proposals and reads.
+
+    The next iteration of the Raft loop processes the group if ``has_work`` is set, or if the time ``due`` has come.
+    """
 
     __slots__ = ("applied_index", "due", "has_work", "lacking_bytes", "leads", "replica", "source")
 
@@ -194,7 +219,7 @@ class _Call:
 
 
 class Phase(StrEnum):
-    """The state of the host's turn."""
+    """The current phase of the Raft loop."""
 
     IDLE = "idle"
     WRITING = "writing"
@@ -207,12 +232,18 @@ _IDLE: Final = Phase.IDLE  # Each message asks for this phase, and Python 3.11 i
 
 
 def _is_of_durable_term(probe: ReadProbe, replica: Replica[Any]) -> bool:
-    """Whether the probe may be confirmed between two turns: its term is the replica's, and is on disk."""
+    """Return whether the read probe's term is the replica's current term, and that term is already on disk.
+
+    Such a probe may be answered at once, without waiting for an iteration of the Raft loop.
+    """
     return probe.term == replica.term and replica.is_term_durable
 
 
 class Host:
-    """Holds this node's replicas and runs their turns. Its methods are called on the event loop's thread."""
+    """Holds this node's Raft replicas, and runs the loop that drives them. One iteration is called a *turn*.
+
+    All methods must be called on the event loop's thread.
+    """
 
     def __init__(
         self,
@@ -224,7 +255,9 @@ class Host:
         die: Callable[[BaseException], object],
         faults: Faults | None = None,
     ) -> None:
-        """``die`` is called with a fatal error, after which no turn follows, and must end the node."""
+        """Create the host. ``die`` is called with a fatal error and must stop the node; the Raft loop does not run
+        again.
+        """
         self._loop = asyncio.get_running_loop()
         self._storage = storage
         self._send = send
@@ -244,7 +277,7 @@ class Host:
         """The futures that are resolved when a turn ends."""
         self._needs_next_turn = False
         self._lingers = 0
-        """The number of passes of the event loop for which the scheduled turn still waits."""
+        """For how many more event loop iterations the next Raft iteration is delayed, to collect more writes."""
         self._lingers_until = 0.0
         self._phase = _IDLE
         self._turn_handle: asyncio.Handle | None = None
@@ -261,8 +294,10 @@ class Host:
         self.refused_frames: dict[str, int] = {}
         """The number of dropped frames, by reason."""
         self.after_turn: list[Callable[[], None]] = []
-        """Callbacks for the end of a turn that applied entries, won or lost a leadership, or was asked for by
-        ``wake()``. Other turns call them once every ``AFTER_TURN_INTERVAL_S``. They must be cheap.
+        """Callbacks that run at the end of an iteration of the Raft loop. They must be cheap.
+
+        They always run if the iteration applied entries, won or lost a leadership, or was requested by ``wake()``.
+        Otherwise they run only once every ``AFTER_TURN_INTERVAL_S``.
         """
         self.now_and_then: list[Callable[[], None]] = []
         """Callbacks like ``after_turn``, except that applying entries does not trigger them."""
@@ -282,7 +317,9 @@ class Host:
         return [hosted.replica for hosted in self._groups.values() if hosted.replica.is_leader]
 
     def is_filling_links(self) -> bool:
-        """Whether this node replicates large writes or serves a catch-up, so that its pings may wait in a queue."""
+        """Return whether this node is sending large writes or catch-up data, so that its pings may be queued behind
+        them.
+        """
         led = [hosted for hosted in self._groups.values() if hosted.replica.is_leader]
         return any(hosted.source.has_large_writes() or hosted.replica.leadership.is_filling_link() for hosted in led)
 
@@ -290,15 +327,19 @@ class Host:
         return self._groups[group].source.overdue_writes(proposed_before)
 
     async def between_turns(self) -> None:
-        """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""
+        """Wait until no iteration of the Raft loop is running.
+
+        From then until the caller's next ``await``, everything that the groups have written to their logs is on disk.
+        """
         while self._phase is not _IDLE:
             await self._end_of_turn()
 
     def _end_of_turn(self) -> asyncio.Future[None]:
-        """Return a future whose awaiter resumes after a turn, before the next one.
+        """Return a future that resumes its awaiter after one iteration of the Raft loop has ended, before the next
+        begins.
 
-        Polling could miss that moment: on a slow disk, a busy node is between two turns for only one pass of the event
-        loop.
+        Polling could miss that moment. On a busy node with a slow disk, the gap between two Raft iterations lasts only
+        one iteration of the event loop.
         """
         ended = self._loop.create_future()
         self._awaiting_end.append(ended)
@@ -354,9 +395,12 @@ class Host:
             self._schedule()
 
     def arriving(self, sender: NodeId, group: GroupId, head: bytes) -> None:
-        """Note more bytes of a frame whose body begins with ``head``. Heartbeats of all groups may wait behind it.
+        """Record that more bytes of a large frame have arrived from ``sender``. ``head`` is the start of the frame's
+        body.
 
-        Only appends and snapshots count, since only a turn sends them. A node whose disk hangs still sends the rest.
+        This counts as contact with the sender for all Raft groups, because their heartbeats may be queued behind that
+        frame. Only appends and snapshot chunks count, because only a working Raft loop sends them. A node whose disk
+        hangs still sends the other kinds of message.
         """
         if group in self.channels or name_of(head) not in ("AppendEntries", "SnapshotChunk"):
             return
@@ -430,9 +474,9 @@ class Host:
     def background(
         self, work: Callable[[], T], done: Callable[[T | Exception], None], group: GroupId = ALL_GROUPS
     ) -> None:
-        """Run ``work`` in a thread. ``done`` gets its result or exception in step 1 of a later turn.
+        """Run ``work`` in a thread. ``done`` gets its result or exception at the start of a later Raft loop iteration.
 
-        ``remove`` waits for the background work of its ``group``.
+        ``remove`` waits until the background work of the removed ``group`` has finished.
         """
         self._threads.run(work, done, group)
 
@@ -443,7 +487,10 @@ class Host:
     # ---- requests
 
     def begin_wait_applied(self, group: GroupId, index: int, deadline: float, ticket: Ticket) -> Waiter:
-        """Complete the ticket once ``index`` is applied on this node, which lets a client read its own writes."""
+        """Start waiting for the log entry ``index`` to be applied on this node, and call ``ticket`` when it is.
+
+        This lets a client read its own writes.
+        """
         call = partial(self._groups[group].replica.wait_applied, index)
         return self._begin(group, f"wait for index {index}", deadline, call, ticket, appends=False)
 
@@ -456,8 +503,9 @@ class Host:
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
         """Transfer the group's leadership, and return when another leader is known, which need not be ``target``.
 
-        With ``drains``, it waits for the entries in flight until the deadline, and otherwise for an election timeout.
-        All writes are held meanwhile, so only an operator's transfer does that.
+        The transfer first waits for the entries in flight to commit. With ``drains`` it waits for them until
+        ``deadline``, and otherwise only for one election timeout. All new writes are held back meanwhile, so only
+        transfers requested by an operator use ``drains``.
         """
         call = partial(self._groups[group].replica.transfer, target, drain_until=deadline if drains else -NEVER)
         await self._ask(group, "transfer of the leadership", deadline, call)
@@ -499,11 +547,13 @@ class Host:
 
     @property
     def _serves_reads(self) -> bool:
-        """Whether reads go on by themselves, and not as a part of the coming turn."""
+        """Whether reads are currently served on their own, instead of as part of the next iteration of the
+        Raft loop.
+        """
         return self._has_no_turn or self._is_flushing
 
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
-        """Schedule a turn in which ``group`` takes part."""
+        """Schedule an iteration of the Raft loop that processes ``group``, or by default all groups."""
         if group in self._groups:
             self._groups[group].has_work = True
         elif group == ALL_GROUPS:
@@ -513,7 +563,9 @@ class Host:
         self._schedule()
 
     def wake_reads(self, group: GroupId) -> None:
-        """Go on with the reads of ``group`` soon: without a turn, unless one is coming anyway."""
+        """Schedule the pending reads of ``group``. They run on their own, unless a Raft loop iteration is coming
+        anyway.
+        """
         hosted = self._groups.get(group)
         if not self._has_no_turn:
             self.wake(group)
@@ -530,7 +582,7 @@ class Host:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
 
     def linger(self) -> None:
-        """Delay the scheduled turn by a few passes of the event loop, which are likely to bring more requests."""
+        """Delay the scheduled Raft iteration by a few event loop iterations, so that it can batch more requests."""
         self._lingers = LINGER_PASSES
 
     def _turn_or_linger(self, passes: int) -> None:

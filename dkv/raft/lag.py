@@ -1,7 +1,8 @@
-"""Tells how far a follower's state is behind its leader's, by the commit indexes that it hears. Does no I/O.
+"""Estimates how far a follower's state is behind its leader's, from the commit indexes that it receives.
 
-A follower hears commit index 90 at the time 1, and 100 at the time 2. Once it has applied 90, its state is *current as
-of* the time 1. The time that a message took to arrive is not known here (``dkv.store.freshness``).
+For example, a follower receives commit index 90 at time 1, and commit index 100 at time 2. Once it has applied entry
+90, its state is *current as of* time 1. The time that a message spent in the network is not known here (see
+``dkv.store.freshness``). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -11,21 +12,31 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 SILENCE_S: Final = 0.3
-"""A leader that was not heard for this long, three heartbeats, has fallen silent."""
+"""A gap between the leader's messages counts as an interruption if it exceeds this time, which is three heartbeats."""
 
 BACKLOG_S: Final = 1.0
-"""Messages that arrive within this time after a silence may have waited throughout it, as after a pause or a cut."""
+"""For how long after a gap in the leader's messages the arriving messages are assumed to be delayed ones.
+
+They may have been queued during the whole gap, as happens after a process pause or a broken link.
+"""
 
 
 class Lag:
-    """Keeps two commit indexes, each with its time: the one that is awaited, and the latest."""
+    """Tracks how up to date a follower's state is, from the commit indexes that the leader sends.
+
+    It keeps two commit indexes, each with the time of its arrival: an older one that the follower is working towards,
+    and the latest one.
+    """
 
     def __init__(self) -> None:
         self._current_at = -NEVER
         self._awaited_index = self._latest_index = 0
         self._awaited_at = self._latest_at = -NEVER
         self.backlog_since = NEVER
-        """Since when the latest messages may have waited, or NEVER if they followed no silence."""
+        """The start of the recent gap in the leader's messages, since when the latest messages may have been queued.
+
+        It is ``NEVER`` if the latest messages did not follow such a gap.
+        """
         self._backlog_ends = -NEVER
 
     def heard(self, commit_index: int, applied_index: int, now: float) -> None:
@@ -42,12 +53,16 @@ class Lag:
             self._awaited_at = now
 
     def deposed(self, commit_index: int, applied_index: int, led_until: float) -> None:
-        """Note this replica's own last commit index as the leader, which has waited nowhere."""
+        """Record this replica's last commit index as leader, when it loses the leadership.
+
+        That index was current at ``led_until``. It did not come in a message, so it cannot have been delayed in a
+        queue.
+        """
         self.heard(commit_index, applied_index, led_until)
         self.backlog_since = NEVER
 
     def current_at(self, applied_index: int) -> float:
-        """The time as of which a state with this index is current."""
+        """Return the time as of which a state that has applied up to ``applied_index`` is known to be up to date."""
         if applied_index >= self._latest_index:
             return self._latest_at
         if applied_index >= self._awaited_index:

@@ -1,7 +1,7 @@
-"""The leader's work around the library (pysyncobj): replication, proposals and leadership transfer.
+"""The leader's logic on top of pysyncobj: replication, proposals and leadership transfer.
 
-A *turn* is one pass of the node's Raft work, with one commit to disk (``host``). A *ticket* is the callback that gets a
-request's outcome.
+A *turn* is one iteration of the node's Raft loop, with one commit to disk (``host``). A *ticket* is the callback that
+gets a request's outcome.
 """
 
 from __future__ import annotations
@@ -79,8 +79,9 @@ class Leader:
 
     @property
     def can_serve_reads(self) -> bool:
-        """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
-        commits (Raft §8).
+        """Whether this replica is the leader and has committed an entry of its own term.
+
+        Only then is its commit index sure to cover everything that earlier leaders committed (Raft §8).
         """
         return self._library.is_leader and self.has_committed
 
@@ -90,7 +91,7 @@ class Leader:
         return self._library.commit_index >= self._term_start
 
     def became_leader(self) -> None:
-        """Reset the state for a new leadership. The library appends the term's first entry next."""
+        """Reset the state after this replica has won an election. pysyncobj then appends the term's first entry."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
         self._lazy_followers = []
@@ -99,10 +100,11 @@ class Leader:
         self._replied_at = {}
 
     def replicate(self, now: float, *, includes_all: bool) -> None:
-        """Send new entries at once, and a new commit index one turn later. Call after the library's tick.
+        """Send new entries at once, and a new commit index one Raft iteration later. Call this after pysyncobj's tick.
 
-        The delay saves a message: a client that was just answered often writes again at once, and the commit index then
-        travels with the new entries. With ``includes_all``, no follower is left out.
+        The delay often saves a message: a client that was just answered often writes again at once, and the commit
+        index is then sent with the new entries. A busy leader may skip followers that it does not need for a majority,
+        unless ``includes_all`` is set.
         """
         last_index = self._log.last_index
         commit_index = self._library.commit_index
@@ -136,14 +138,15 @@ class Leader:
         self._library.replicate(left_out)
 
     def next_timer(self) -> float:
-        """Return when the next heartbeat is due, or the round for the followers that were left out, if that is
-        sooner.
+        """Return when the leader must next send: for a heartbeat, or sooner to update the followers that it has
+        skipped.
         """
         return min(self._library.heartbeat_due, self._thrifty_quorum.due)
 
     def include(self, node: NodeId) -> None:
-        """Stop leaving ``node`` out of rounds, for example because a client is waiting there. If a round was skipped,
-        have the missing entries sent without the usual delay.
+        """Stop skipping the follower ``node`` when sending appends, for example because a client is waiting there.
+
+        If appends were skipped, the missing entries are sent without the usual delay.
         """
         if node in self._lazy_followers:
             self._lazy_followers.remove(node)
@@ -167,11 +170,17 @@ class Leader:
             self.include(node)
 
     def deposed(self) -> None:
-        """Note the end of this leadership. The next leader will announce the commit index."""
+        """Handle the loss of the leadership: cancel any pending send of the commit index, which the next leader will
+        send.
+        """
         self.must_send_commit_index = False
 
     def send(self, node: NodeId, message: AppendEntries | SnapshotNotice) -> None:
-        """Queue a message of the library. The library goes on until it has offered the whole log, or is stopped."""
+        """Queue an append or a snapshot notice that pysyncobj has produced, and apply flow control.
+
+        pysyncobj keeps producing appends until it has covered the whole log. So this method stops it when the peer's
+        window is full, or when the peer needs a snapshot first.
+        """
         if isinstance(message, SnapshotNotice):
             self._outbox.notify(node, message)
         elif self._outbox.has_notice(node):  # The peer cannot use entries before it has the snapshot.
@@ -184,7 +193,9 @@ class Leader:
                 self._outbox.put(node, ReadProbe(message.term, RECEIPT + self._outbox.sent_index(node)))
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
-        """Record a reply and pass it to the library, if it is of this term and from a connected voter or learner."""
+        """Record a reply to an append and pass it to pysyncobj, if it is of this term and from a connected voter or
+        learner.
+        """
         audience = [sender] if sender in self._up and (sender in self._log.voters or sender in self._learners) else []
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
             return
@@ -212,7 +223,11 @@ class Leader:
             self._library.replicate_to(node)
 
     def on_receipt(self, sender: NodeId, index: int) -> None:
-        """Note that the entries up to ``index`` have reached a peer. That is no contact, since its disk may hang."""
+        """Record that the entries up to ``index`` have arrived at a peer, which may not have written them yet.
+
+        This is used only for flow control. It does not count as contact with a working follower, because the peer's
+        disk may hang.
+        """
         if sender not in self._up:
             return
         self._outbox.window(sender).received(index, self._clock.now())
@@ -234,19 +249,26 @@ class Leader:
             self._library.heard(sender)
 
     def is_filling_link(self) -> bool:
-        """Whether a follower that answers gets a snapshot or entries as fast as its link takes them."""
+        """Return whether some responsive follower's link is saturated by a snapshot or by log entries from
+        this leader.
+        """
         if self._catch_up.is_sending(self._clock.now()):
             return True
         since = self._clock.now() - CAUGHT_UP_CONTACT_S
         return any(replied_at > since and self._fills_link(node) for node, replied_at in self._replied_at.items())
 
     def can_only_commit(self, sender: NodeId, reply: AppendReply) -> bool:
-        """Whether all that a tick could do for ``reply`` is to commit (``Library.may_commit``)."""
+        """Return whether ``reply`` can at most advance the commit index, and requires no further sending.
+
+        ``Library.may_commit`` then says whether a tick is needed.
+        """
         return reply.success and not self._outbox.is_waiting(sender)
 
     def majority_heard_at(self, me: NodeId, now: float) -> float:
-        """Return the latest time T such that a majority of the voters have replied at T or later. This node counts as
-        having replied at ``now``. T is never before the election, in which a majority replied with its votes.
+        """Return the latest time T such that a majority of the voters have replied to this leader at T or later.
+
+        This node counts as having replied at ``now``. T is never earlier than the election, because a majority replied
+        then with its votes.
         """
         times = [now if node == me else self.contact_at(node) for node in self._log.voters]
         return sorted(times)[(len(times) - 1) // 2]
@@ -260,7 +282,7 @@ class Leader:
         return {node: self._progress_of(node, match_index, now) for node, match_index in matches.items()}
 
     def backlogs(self) -> list[PeerBacklog]:
-        """Return what is left to send to each peer that answers, and is a learner or far behind."""
+        """Return how much data is left to send to each responsive peer that is a learner or is far behind."""
         found = []
         for node, peer in self.progress().items():
             if node not in self._up:
@@ -291,10 +313,10 @@ class Leader:
 class Proposals:
     """Tracks a leader's proposals, from their arrival until their entry is applied or has failed.
 
-    When the library reports a failure, for whatever reason, the command is in no log, so the outcome is "not applied".
-    If the leader is deposed before the library reports, the outcome is unknown.
+    If pysyncobj reports a failure, for whatever reason, the command is in no log, so the outcome is "not applied". If
+    the leader is deposed before pysyncobj reports a result, the outcome is unknown.
 
-    ``end(ticket, result, error)`` records an outcome, which is delivered after the turn's commit.
+    The callback ``end(ticket, result, error)`` records an outcome, which is delivered after the next disk commit.
     """
 
     def __init__(self, library: Library, end: Callable[[Ticket, Any, DkvError | None], None]) -> None:
@@ -308,7 +330,7 @@ class Proposals:
         self._waiting.append((command, ticket))
 
     def hand_over(self) -> None:
-        """Pass all queued commands to the library, which appends them in this tick."""
+        """Pass all queued commands to pysyncobj, which appends them to the log in this tick."""
         waiting, self._waiting = self._waiting, []
         for command, ticket in waiting:
             self._pending[ticket] = None
@@ -317,7 +339,7 @@ class Proposals:
     def deposed(self) -> None:
         """Fail all proposals, because the leadership has ended.
 
-        Those already passed to the library get an unknown outcome, since the next leader may still commit them. Those
+        Those already passed to pysyncobj get an unknown outcome, since the next leader may still commit them. Those
         that were still queued fail as not applied.
         """
         pending, self._pending = self._pending, {}
@@ -353,15 +375,16 @@ class _Transfer:
 
 
 class LeadershipTransfer:
-    """Transfers the leadership (thesis §3.10): lets a voter catch up, sends it TimeoutNow, and waits for its victory.
+    """Transfers the leadership (thesis §3.10): lets a voter catch up, sends it TimeoutNow, and waits for it to win.
 
-    One transfer runs at a time. Meanwhile the replica holds proposals back, because under load no voter would ever
-    catch up. If no other leader is known within one election timeout, the transfer is given up and everything goes on
-    as before. ``finish(ticket, error or None)`` reports the outcome.
+    Only one transfer runs at a time. Meanwhile the replica holds back new proposals, because under load no voter would
+    ever catch up. If no other leader is known within one election timeout, the transfer is abandoned and this replica
+    stays the leader. The callback ``finish(ticket, error or None)`` reports the outcome.
 
-    On a slow link, the entries in flight alone may take longer than that. An operator's transfer waits for them until
-    ``drain_until``. The target then gets as much time again, since its link may be the slower one. A transfer to a
-    target that is down or far behind does not wait, because the held writes would time out for nothing.
+    On a slow link, committing the entries in flight may by itself take longer than an election timeout. A transfer
+    requested by an operator therefore waits for them, until ``drain_until``. The target then gets the same amount of
+    time again to catch up, because its link may be the slower one. A transfer to a target that is down or far behind
+    does not wait, because the held writes would time out for nothing.
     """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
@@ -397,7 +420,10 @@ class LeadershipTransfer:
             self._transfer = _Transfer(target, ticket, now, deadline, drain_until)
 
     def wait_for_queue(self, caught_up: Collection[NodeId], now: float) -> None:
-        """Extend an operator's transfer. Call while entries are in flight, with the voters that have caught up."""
+        """Extend the deadline of an operator's leadership transfer while it waits for entries in flight to commit.
+
+        Call this as long as entries are in flight. ``caught_up`` lists the voters that have caught up.
+        """
         transfer = self._transfer
         if transfer is None or not caught_up:
             return

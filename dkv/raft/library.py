@@ -1,4 +1,4 @@
-"""The adapter to pysyncobj ("the library"): translates messages both ways, and skips ticks that would do nothing.
+"""The adapter to pysyncobj: it translates messages in both directions, and skips ticks that would do nothing.
 
 This file can be compiled with mypyc. Subclasses of pysyncobj's classes cannot, so they are in ``pysyncobj_engine``.
 """
@@ -24,13 +24,13 @@ notice that the leader has lost its quorum.
 """
 
 LibraryMessage = AppendEntries | AppendReply | RequestVote | Vote | TimeoutNow | SnapshotNotice
-"""The message types that have a counterpart in the library."""
+"""The message types that have a counterpart in pysyncobj."""
 
 
 def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
-    """Translate a message of the library into ours, or return None if it is not to be sent.
+    """Translate a pysyncobj message into a dkv message, or return None if it must not be sent.
 
-    The library's replies to appends have no term, so they get ``term``, the term at the time of their creation.
+    pysyncobj's replies to appends have no term. They get ``term``, the replica's term at the time of their creation.
     """
     kind = message["type"]
     if kind == "append_entries":
@@ -59,7 +59,7 @@ def from_library(message: dict[str, Any], term: int) -> LibraryMessage | None:
 
 
 def to_library(message: LibraryMessage) -> dict[str, Any]:
-    """Translate one of our messages into the library's."""
+    """Translate a dkv message into the dict that pysyncobj expects."""
     match message:
         case AppendEntries():
             return {
@@ -114,12 +114,14 @@ class Library:
         self.apply = apply
         self.peer_joined = peer_joined
         self.is_leader = False
-        """Cached, because it is read often. The library reports each change of its role at once."""
+        """Whether this replica is the leader. It is cached for speed, and pysyncobj reports each change of role at
+        once.
+        """
         self._role_changed = role_changed
         self._clock = clock
         self._ticked_at = clock.now()
         self._has_new_input = True
-        """Whether, since its last tick, the library has received any input that it acts on only in a tick."""
+        """Whether pysyncobj has received input since its last tick that it will only act on in a tick."""
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
         self._log = log
@@ -174,16 +176,18 @@ class Library:
         return 2 * holders > len(others) + 1
 
     def match_indexes(self) -> dict[NodeId, int]:
-        """Return each peer's match index at a leader. Goes through the library's status, so too slow for hot paths."""
+        """Return each peer's match index on a leader. This uses pysyncobj's ``getStatus``, which is too slow for hot
+        paths.
+        """
         prefix = "match_idx_server_"
         return {k[len(prefix) :]: v for k, v in self._engine.getStatus().items() if k.startswith(prefix)}
 
     # ---- events
 
     def tick(self, *, applies: bool = True) -> None:
-        """Let the library start a requested election, commit, apply, append proposals and send heartbeats.
+        """Run one pysyncobj tick: start a requested election, commit, apply, append proposals and send heartbeats.
 
-        With ``applies`` false, a follower's tick is skipped if it would only apply entries.
+        If ``applies`` is false, a follower's tick is skipped when it would only apply entries.
         """
         now = self._clock.now()
         if self.is_leader:  # A lone voter commits without any message.
@@ -199,7 +203,9 @@ class Library:
             self._engine.doTick(0)
 
     def commit(self) -> None:
-        """As the leader, let the library commit and apply, by a tick that neither appends nor sends a heartbeat."""
+        """On the leader, let pysyncobj commit and apply entries, with a tick that neither appends nor sends a
+        heartbeat.
+        """
         if self._engine._SyncObj__commandsQueue._FastQueue__queue:
             return  # The last tick ran out of time for these proposals, and this one would append them.
         heartbeat_due = self.heartbeat_due
@@ -219,7 +225,9 @@ class Library:
         self._send_appends(connected, [peer for node in left_out if (peer := Peer(node)) in connected])
 
     def replicate_to(self, node: NodeId) -> None:
-        """Like ``replicate``, for one peer. It does not count as a heartbeat, which the other peers are still owed."""
+        """On the leader, send one peer the entries that it lacks. The heartbeat to the other peers stays due
+        as before.
+        """
         connected: set[object] = self._engine._SyncObj__connectedNodes
         only = Peer(node)
         heartbeat_due = self.heartbeat_due
@@ -227,16 +235,19 @@ class Library:
         self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
 
     def continue_after(self, node: NodeId, index: int) -> None:
-        """Begin the next append to ``node`` after ``index``.
+        """Make pysyncobj's next append to ``node`` start after ``index``.
 
-        The library takes all that it has offered for sent. If a full window has withheld entries, the next append would
-        leave a gap, and the peer would refuse it and all that follow. And with each acknowledgement, the library goes
-        back to the acknowledged index, although the later entries are in flight.
+        pysyncobj's own position is wrong in two cases. First, it assumes that every entry that it produced was sent. If
+        flow control held some back, the next append would leave a gap, and the peer would refuse that append and all
+        later ones. Second, on each acknowledgement it goes back to the acknowledged index, although the later entries
+        are already in flight.
         """
         self._engine._SyncObj__raftNextIndex[Peer(node)] = index + 1
 
     def heard(self, node: NodeId) -> None:
-        """Count ``node`` as having answered now, in the check by which a leader without a majority steps down."""
+        """Mark ``node`` as having answered now, for pysyncobj's check that makes a leader without a majority
+        step down.
+        """
         self._engine._SyncObj__lastResponseTime[Peer(node)] = self._clock.now()
 
     def _send_appends(self, connected: set[object], hidden: list[object]) -> None:
@@ -261,13 +272,17 @@ class Library:
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
-        """Make the library start an election in its next tick, by passing it a TimeoutNow in the name of the current
-        leader. That also works if the leader is None.
+        """Make pysyncobj start an election in its next tick.
+
+        This is done by passing it a TimeoutNow message as if from the current leader, which also works if the leader is
+        None.
         """
         self._tell(self._engine._SyncObj__raftLeader, {"type": "timeout_now", "term": self.term})
 
     def adopt_term(self, node: NodeId, term: int) -> None:
-        """Make the library adopt ``term``, by a vote request that it cannot grant (from a log that ends in term -1)."""
+        """Make pysyncobj adopt ``term``, by passing it a vote request that it cannot grant (its last log term
+        is -1).
+        """
         impossible = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1}
         self._tell(Peer(node), impossible)
 
@@ -297,7 +312,7 @@ class Library:
             raise FatalError(f"the snapshot at {header.last.index} was not installed")
 
     def deliver(self, sender: NodeId, message: LibraryMessage) -> None:
-        """Pass a checked message to the library."""
+        """Pass a message that ``Guard`` has checked to pysyncobj."""
         self._tell(Peer(sender), to_library(message))
 
     def _tell(self, sender: object, message: dict[str, Any]) -> None:
@@ -305,7 +320,7 @@ class Library:
         self._seam._onMessageReceived(sender, message)
 
     def outgoing(self, node: NodeId, message: dict[str, Any]) -> None:
-        """Translate and send a message that the library wants sent."""
+        """Translate a message that pysyncobj wants to send, and send it."""
         ours = from_library(message, self.term)
         if ours is not None:
             self._send(node, ours)

@@ -1,11 +1,11 @@
-"""Measures a link by the appends that it delivers, and decides how many bytes of a catch-up may be on it.
+"""Measures a link's speed from its appends, and limits the bytes in flight to a follower that is catching up.
 
-All Raft groups and forwarded requests share one connection to a peer, so whatever a catch-up queues there delays them.
-The limit is the measured rate times the time that an append may take. At 2.5 MB/s, with 10 ms for the fastest append,
-that is 2.5 MB/s * (3 * 10 ms + 50 ms) = 200 kB.
+All Raft groups and forwarded requests share one connection to a peer, so catch-up data that is queued there delays
+them. The limit is the measured throughput times the time that an append is allowed to take. At 2.5 MB/s, with 10 ms for
+the fastest append, that is 2.5 MB/s * (3 * 10 ms + 50 ms) = 200 kB.
 
-The groups share the measurement too. With one each, they would mistake each other's queues for latency, and keep
-raising their limits. This module does no I/O, and only speed depends on it.
+The groups also share the measurement. With separate measurements, they would mistake each other's queues for latency,
+and keep raising their limits. This module does no I/O, and it affects only speed, not correctness.
 """
 
 from __future__ import annotations
@@ -15,27 +15,34 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 LIMIT_BYTES_MIN: Final = 32 * 1024
-"""The lowest limit, and the unit in which the log is sent. It takes a quarter of a second at 1 Mbit/s."""
+"""The minimum limit on catch-up bytes in flight on a link, and the unit in which the log is sent.
+
+Sending this much takes a quarter of a second at 1 Mbit/s.
+"""
 
 FIRST_LIMIT_BYTES: Final = 4 * LIMIT_BYTES_MIN
 FIRST_BYTES_PER_S: Final = 1e6
-"""What is assumed of a link that has not been measured: about 10 Mbit/s."""
+"""The throughput that is assumed for a link that has not been measured yet: about 10 Mbit/s."""
 
 GROWTH_FACTOR: Final = 4
-"""The limit is at most this multiple of what the link has carried at once, since small appends prove little."""
+"""The limit on bytes in flight grows to at most this multiple of the bytes that were actually in flight on the link.
+
+Growth is restricted because the timing of small appends says little about the link's bandwidth.
+"""
 
 QUEUE_S: Final = 0.05
-"""The delay that a catch-up may add on a link without latency. It covers the jitter of busy nodes."""
+"""The queueing delay that a follower's catch-up may cause on a link without latency. It covers busy nodes' jitter."""
 
 IDLE_S: Final = 2.0
-"""A limit that has not been needed for this long is measured again, as in TCP (RFC 7661)."""
+"""If a link's limit on bytes in flight has not been needed for this long, it is measured anew, as in TCP (RFC 7661)."""
 
 
 def target_s(took_s: float, size_bytes: int) -> float:
-    """Return how long appends may take, if one of ``size_bytes`` that met no queue took ``took_s``.
+    """Return how long an append is allowed to take, given that one of ``size_bytes`` took ``took_s`` on an idle link.
 
-    Even on an empty link, an append may wait for a running turn at each end. So it gets twice its latency on top. Of
-    a large append's time only a part counts as latency, because the rest may be its transmission.
+    Even on an idle link, an append may have to wait for a running iteration of the Raft loop at each end. So twice the
+    latency is added. For a large append, only part of its time counts as latency, because the rest may be transmission
+    time.
     """
     latency_s = took_s * min(1.0, FIRST_LIMIT_BYTES / size_bytes)
     return took_s + 2 * latency_s + QUEUE_S
@@ -50,7 +57,7 @@ class LinkRate:
         self._target_s = NEVER
         self._expires_at = NEVER
         self._drained_at = -NEVER
-        """When the appends that were sent under a higher limit have left the link."""
+        """The time from which new appends no longer queue behind those sent before the limit was last lowered."""
 
     def expire(self, now: float) -> None:
         """Drop an outdated measurement. Call before sending."""
@@ -60,8 +67,10 @@ class LinkRate:
             self._expires_at = NEVER
 
     def record(self, size_bytes: int, ahead_bytes: int, took_s: float, bytes_max: int, now: float) -> None:
-        """Learn from an append of ``size_bytes`` that was sent behind ``ahead_bytes``, and confirmed ``took_s``
-        later. The limit does not grow beyond ``bytes_max``.
+        """Update the link's throughput and its limit on bytes in flight, from the timing of one append.
+
+        The append had ``size_bytes``, was sent while ``ahead_bytes`` were already in flight, and was confirmed
+        ``took_s`` later. The limit does not grow beyond ``bytes_max``.
         """
         took_s = max(took_s, 1e-6)
         carried_bytes = ahead_bytes + size_bytes

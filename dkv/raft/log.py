@@ -86,7 +86,9 @@ class Log:
         return self.entries[offset]
 
     def entries_from(self, index: int, size_bytes: int) -> list[Entry]:
-        """Return the entries from ``index`` on, up to the one with which they reach ``size_bytes``."""
+        """Return the entries from ``index`` on, up to and including the one at which their total size reaches
+        ``size_bytes``.
+        """
         begin = index - self.first_index
         assert 0 <= begin < len(self.entries), f"{index} is not in {self.first_index}..{self.last_index}"
         if begin == len(self.entries) - 1:  # Most calls ask for the newest entry.
@@ -95,7 +97,9 @@ class Log:
         return self.entries[begin:end]
 
     def between(self, after_index: int, last_index: int) -> list[Entry] | None:
-        """Return the entries after ``after_index`` up to ``last_index``, or None if the log begins too late."""
+        """Return the entries after ``after_index`` up to ``last_index``, or None if the log no longer reaches back that
+        far.
+        """
         first = self.first_index
         return self.entries[after_index + 1 - first : last_index + 1 - first] if after_index >= first else None
 
@@ -152,7 +156,7 @@ class Log:
         self._disk.trim_to(index, self._base_voters)
 
     def reset(self, base: Sequence[Entry], voters: Sequence[NodeId]) -> None:
-        """Replace the whole log with a snapshot's two base entries."""
+        """Replace the whole log with ``base``, the last two entries that a snapshot covers."""
         assert [entry.index - base[0].index for entry in base] == [0, 1], f"not a base: {[e[1:] for e in base]}"
         self.entries[:] = base  # In place, because pysyncobj keeps a reference to this list.
         self._base_voters = tuple(voters)

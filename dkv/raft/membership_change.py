@@ -1,8 +1,9 @@
 """Changes the voters one at a time, and lets new voters catch up as learners first (thesis §4.1, §4.2.1).
 
-Single-server changes are safe only if the next one begins after the last one is committed, and only after the leader
-has committed an entry of its own term (the erratum to thesis §4.1). pysyncobj's check of the first condition never
-takes effect, so it is made here. Its check of the second works, and a change that it refuses is proposed again.
+Single-server changes are safe only under two conditions. First, a change may begin only after the previous one is
+committed. pysyncobj's check of this never takes effect, so this module enforces it. Second, the leader must have
+committed an entry of its own term (the erratum to thesis §4.1). pysyncobj's check of this works, and a change that it
+refuses is proposed again.
 """
 
 from __future__ import annotations
@@ -21,8 +22,10 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
 
 CAUGHT_UP_ENTRIES: Final = 8
-"""A learner counts as caught up within this many entries of the commit index, unless they are large for its link.
-That is a few rounds of appends, so it gets the rest before its promotion is committed.
+"""A learner counts as caught up when it is at most this many entries behind the commit index.
+
+This does not apply if those entries are large relative to its link's speed. The value is a few rounds of appends, so
+the learner receives the remaining entries before its promotion to voter is committed.
 """
 
 FOREVER: Final = float("inf")
@@ -31,10 +34,10 @@ _UNLINKED: Final = PeerProgress(0, FOREVER, has_answered=False)
 
 
 class Learners:
-    """The peers that get the log but have no vote: new nodes until they are voters, and removed voters for a while.
+    """The peers that receive the log but have no vote: new nodes until they are voters, and recently removed voters.
 
-    To pysyncobj they are read-only nodes, which it never counts. pysyncobj keeps a single list of connections, so a
-    peer is attached either as a learner or as a voter.
+    pysyncobj sees them as read-only nodes, which it never counts towards a majority. pysyncobj keeps a single list of
+    connections, so a peer is attached either as a learner or as a voter, never as both.
     """
 
     def __init__(self, library: Library, is_up: Callable[[NodeId], bool]) -> None:
@@ -60,8 +63,10 @@ class Learners:
         self._until[node] = until
 
     def detach(self, node: NodeId) -> None:
-        """Stop treating ``node`` as a learner. Call this before appending its promotion, because it makes pysyncobj
-        drop the node's next and match indexes.
+        """Stop treating ``node`` as a learner.
+
+        This makes pysyncobj drop the node's next index and match index. So it must be called before the entry that
+        promotes the node to voter is appended.
         """
         if self._until.pop(node, None) is not None and self._is_up(node):
             self._library.disconnected(node, learner=True)
@@ -102,13 +107,20 @@ class _Joiner:
             self._round_began_at = now
 
     def note_snapshot(self, sent_share: float, now: float) -> None:
-        """Count it as progress if the learner has got further in a snapshot than before. Starting over does not."""
+        """Record that the fraction ``sent_share`` of a snapshot has been sent to this learner.
+
+        It counts as progress only if the fraction is higher than ever before, so a transfer that starts over does not
+        count.
+        """
         if sent_share > self._sent_share:
             self._sent_share = sent_share
             self.progress_at = now
 
     def round_s(self, now: float) -> float:
-        """Return the duration of the last round, or of the current one if that is longer."""
+        """Return the duration of the learner's last catch-up round, or of the current one if that is already longer.
+
+        A round ends when the learner has all entries that were committed when the round began.
+        """
         return max(self._last_round_s, now - self._round_began_at)
 
 
@@ -121,10 +133,10 @@ class _Change:
 
 
 class Changes:
-    """Carries out the leader's changes of the voters. Joiners catch up side by side, and get their votes one by one.
+    """Carries out a leader's changes of the voters. New nodes catch up concurrently, and become voters one at a time.
 
-    ``progress()`` returns the leader's view of its peers. ``finish(ticket, error or None)`` records an outcome, which
-    is delivered after the node's next commit to disk.
+    The callback ``progress()`` returns the leader's view of its peers. The callback ``finish(ticket, error or None)``
+    records an outcome, which is delivered after the node's next commit to disk.
     """
 
     def __init__(
@@ -149,16 +161,20 @@ class Changes:
 
     @property
     def is_pending(self) -> bool:
-        """Whether a change is being committed. A joiner that is still catching up does not count."""
+        """Whether a change of the voters is being committed. A new node that is still catching up does not count."""
         return self._change is not None
 
     @property
     def node(self) -> NodeId | None:
-        """The node of the pending change, or else the joiner that has waited longest."""
+        """The node that the pending change adds or removes. Without one, the new node that has waited
+        longest, or None.
+        """
         return next(iter(self._joiners), None) if self._change is None else self._change.node
 
     def begin(self, op: ChangeOp, node: NodeId, ticket: Ticket, now: float) -> None:
-        """Start to add or remove ``node``. The removal of a joiner cancels its addition."""
+        """Start to add ``node`` as a voter, or to remove it. Removing a node that is still catching up cancels its
+        addition.
+        """
         is_joiner = op == "add" and node not in self._log.voters
         refusal = self._refusal(op, node, is_joiner)
         if refusal is not None:
@@ -183,7 +199,10 @@ class Changes:
         return None
 
     def step(self, now: float) -> None:
-        """Follow the joiners, and propose the next change if it is ready. Call once per tick."""
+        """Check the progress of the nodes that are being added, and propose the next voter change if it is ready.
+
+        Call this once per tick.
+        """
         self._learners.detach_expired(now)
         if self._joiners:
             self._follow_joiners(now)
@@ -210,9 +229,9 @@ class Changes:
             self._finish(ticket, LeadershipLost("The leader was deposed while it changed the members."))
 
     def _is_in_log(self, change: _Change) -> bool:
-        """Whether the log's voters already reflect the change. If they are also committed, report the change's success.
+        """Return whether the voters in the log already reflect ``change``. If that is also committed, report success.
 
-        Success cannot be reported earlier, because an uncommitted entry may still be overwritten.
+        Success cannot be reported before the commit, because an uncommitted entry may still be overwritten.
         """
         if (change.op == "add") != (change.node in self._log.voters):
             return False

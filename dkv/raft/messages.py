@@ -34,9 +34,9 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", g
 class AppendEntries(_Message, frozen=True, tag=1):
     """The leader's entries that follow (``previous_index``, ``previous_term``), and its commit index.
 
-    ``quiet``: the message has no entries, and the receiver answers only if it refuses.
-    ``acknowledged_index``: the last index that the receiver has acknowledged to this leader, which lets the receiver
-    notice that it has lost entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
+    ``quiet`` marks a message without entries that the receiver answers only if it refuses it. ``acknowledged_index`` is
+    the last index that the receiver has acknowledged to this leader, which lets the receiver notice that it has lost
+    entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
     """
 
     previous_index: Number
@@ -50,10 +50,9 @@ class AppendEntries(_Message, frozen=True, tag=1):
 class AppendReply(_Message, frozen=True, tag=2):
     """A follower's answer to ``AppendEntries`` or ``SnapshotNotice``.
 
-    ``success``: the follower's log equals the leader's before ``next_index``.
-    ``reset``: the leader should send again from ``next_index`` on.
-    ``lazy``: no client watches at this follower or reads there without a read index, so it may be left out of rounds
-    (``thrifty_quorum``).
+    ``success`` says that the follower's log equals the leader's before ``next_index``. ``reset`` asks the leader to
+    resend from ``next_index`` on. ``lazy`` says that no client watches at this follower or reads its local state. A
+    busy leader may then skip this follower in some rounds of appends (``thrifty_quorum``).
     """
 
     next_index: Number
@@ -65,7 +64,8 @@ class AppendReply(_Message, frozen=True, tag=2):
 class RequestVote(_Message, frozen=True, tag=3):
     """A candidate's request for a vote.
 
-    ``transfer``: the leader itself asked for this election, so leader stickiness does not apply (thesis §4.2.3).
+    ``transfer`` says that the current leader itself asked for this election. Voters then grant the request even though
+    they have a working leader (thesis §4.2.3).
     """
 
     last_index: Number
@@ -78,7 +78,7 @@ class Vote(_Message, frozen=True, tag=4):
 
 
 class PreVote(_Message, frozen=True, tag=5):
-    """Asks whether the receiver would vote for the sender in ``next_term``, and changes nothing there (thesis §9.6)."""
+    """Asks whether the receiver would vote for the sender in ``next_term``. It changes no state (thesis §9.6)."""
 
     next_term: Number
     last_index: Number
@@ -113,17 +113,20 @@ class ReadProbeReply(_Message, frozen=True, tag=10):
 
 
 class Receiving(_Message, frozen=True, tag=10):
-    """Says that the leader's bytes are arriving, and confirms no read. It is sent as a ``ReadProbeReply`` of round 0.
+    """A follower's signal that it is alive and still receiving a large message from the leader.
 
-    A leader of version 0.14 or older ignores it, whereas any ``AppendReply`` would make it send another window.
+    On the wire it is a ``ReadProbeReply`` for round 0, which confirms no read. That form was chosen because a leader of
+    version 0.14 or older ignores it, whereas any ``AppendReply`` would make that leader send another window of entries.
     """
 
     round: Number = 0
 
 
 class Receipt(_Message, frozen=True, tag=10):
-    """Says that the append that ends at ``index`` has left the link, and confirms no read. It is the ``ReadProbeReply``
-    to a probe of round ``RECEIPT + index``, so followers send it without waiting for a flush.
+    """A follower's signal, for flow control, that it has received the append that ends at ``index``.
+
+    On the wire it is the ``ReadProbeReply`` to a probe for round ``RECEIPT + index``, so followers send it without
+    waiting for a disk flush. It confirms no read.
     """
 
     round: Number
@@ -188,11 +191,17 @@ WireMessage = (
 Message = WireMessage | Receiving | Receipt
 
 RECEIPT: Final = 2**62
-"""A ``ReadProbe`` of round ``RECEIPT + index`` follows the append up to ``index``, and asks for a ``Receipt``."""
+"""The offset that marks a ``ReadProbe`` as a request for a delivery receipt instead of a read confirmation.
+
+The leader sends a probe for round ``RECEIPT + index`` right after the append that ends at ``index``. The follower's
+reply is decoded as a ``Receipt``.
+"""
 
 OF_READS = (ReadProbe, ReadProbeReply, Receiving, ReadIndexRequest, ReadIndexReply)
-"""The messages of ReadIndex. Handling them changes neither log nor term, so they can be handled while the log is being
-flushed to disk. A ``Receipt`` is not among them, because it may cause appends, which only a turn sends.
+"""The message types of the ReadIndex protocol for linearizable reads.
+
+Handling them changes neither the log nor the term, so they can be handled while the log is being flushed to disk.
+``Receipt`` is not included, because it may trigger appends, which are sent only by a full iteration of the Raft loop.
 """
 
 EARLY = (AppendEntries, SnapshotNotice, TimeoutNow, *OF_READS)

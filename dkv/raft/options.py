@@ -8,14 +8,18 @@ PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
 """The limit of an entry's payload. A batch or a command has at most 2 MiB, and a step of sharding may be larger."""
 
 JOURNAL_BYTES = 2 * 1024 * 1024
-"""The journal's default and largest size: room for 256 small commits, so that less than one commit in a hundred has to
-write a segment.
+"""The default and maximum size of the journal, the file in which recent commits are written first.
+
+It has room for 256 small commits, so that fewer than one commit in a hundred also has to write a log segment file.
 """
 JOURNAL_STEP_BYTES = 32 * 1024
-"""The journal's size is a multiple of this, which is four blocks in each of its halves."""
+"""The journal's size must be a multiple of this value, which gives each half of the journal four disk blocks."""
 
 SEGMENT_BYTES_MIN = 128 * 1024
-"""The default of ``segment_bytes_min``. Without merging, a single writer would leave a small file every 256 entries."""
+"""The default of ``segment_bytes_min``, the size below which a log segment file is merged into the next one.
+
+Without merging, a single writing client would leave a small file behind every 256 entries.
+"""
 
 LOG_SHARE = 0.5
 """The log of a large state grows to this share of the state's size before a checkpoint, unless memory is short."""
@@ -33,7 +37,9 @@ class Options:
 
     heartbeat_s: float = 0.1
     election_timeout_min_s: float = 0.6
-    """Six heartbeats: a busy machine delays one or two of them without an election."""
+    """The minimum election timeout. It is six heartbeats, so a busy machine can delay one or two without an
+    election.
+    """
     election_timeout_max_s: float = 1.2
     check_quorum_s: float = 1.2
     """A leader steps down when no majority has answered it for this long (thesis §6.2)."""
@@ -47,28 +53,32 @@ class Options:
     """
     spare_s: float = 0.08
     busy_rounds: int = 16
-    """A leader counts as busy after ``busy_rounds`` rounds of messages in a row, each within half a heartbeat of the
-    last. Followers that it does not need for a majority then get a message only every ``spare_s`` (see
-    ``thrifty_quorum``; 0 turns this off). A round waits for a follower that stalls for a quarter of ``spare_s``, which
-    is about ten rounds of a saturated leader.
+    """The number of consecutive rounds of messages, each within half a heartbeat of the last, that make a leader busy.
+
+    A busy leader sends to the followers that it does not need for a majority only once every ``spare_s`` (see
+    ``thrifty_quorum``). A ``spare_s`` of 0 turns this off. If a needed follower stalls, a round waits a quarter of
+    ``spare_s`` for it, which is about ten rounds of a saturated leader.
     """
     apply_s: float = 0.02
-    """A follower at which no client reads applies entries at most this often, which saves a turn (a pass of the node's
-    Raft work) per entry. With 0 it always applies them at once.
+    """The minimum interval at which a follower applies committed entries while no client reads there.
+
+    This saves one iteration of the Raft loop per entry. With 0, entries are always applied at once.
     """
     read_patience_s: float = 1.0
     """How long a linearizable read waits for a leader before it fails with ``NoLeader``."""
     checkpoint_bytes: int = 32 * 1024 * 1024
     checkpoint_entries: int = 100_000
-    """A checkpoint is due after ``checkpoint_entries`` entries or ``checkpoint_bytes`` of log.
+    """The number of log entries after which a checkpoint is due. It is also due after ``checkpoint_bytes`` of log.
 
     For a large state, the byte limit rises to half the size of the last checkpoint. Each checkpoint writes the whole
-    state, and by this limit checkpoints write at most twice as many bytes as the log does. All log since the last
-    checkpoint is in memory, and is replayed at the next start.
+    state, so with that limit checkpoints write at most twice as many bytes as the log does. The whole log since the
+    last checkpoint is kept in memory, and is replayed at the next start.
     """
     checkpoint_scaling: float = 1.0
-    """How much of ``state.spare_entries`` is added to ``checkpoint_entries``, so that small writes seldom rewrite a
-    large state. It is 0 by default where a file sets ``checkpoint_entries``.
+    """The factor by which the extra entries allowed for a large state are added to ``checkpoint_entries``.
+
+    ``state.spare_entries`` computes those extra entries. They keep small writes from rewriting a large state too often.
+    If a configuration file sets ``checkpoint_entries``, the default of this factor is 0.
     """
     checkpoint_lag: float = 0.0
     """The fraction, from 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises ``checkpoint_entries`` and
@@ -76,21 +86,35 @@ class Options:
     """
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
-    """Of the log that a checkpoint covers, up to ``keep_entries`` entries and ``keep_bytes`` bytes are kept, so that a
-    peer that was briefly away needs no snapshot. A smaller state keeps its own size, down to a quarter of that.
+    """The maximum size of the log that is kept after a checkpoint has made it redundant.
+
+    Keeping it lets a peer that was briefly away catch up without a snapshot. At most ``keep_entries`` entries are kept.
+    If the state is smaller than this value, the limit is the state's size instead, but at least a quarter of this
+    value.
     """
     catch_up_bytes: int = 256 * 1024 * 1024
-    """How much more of that log is kept for a peer that pulls a snapshot, or the size of the state if that is more. It
-    lasts for ten seconds of a flood of large values on two cores.
+    """How much additional already checkpointed log is kept for a peer that is downloading a snapshot.
+
+    If the state is larger than this value, the state's size is used instead. The default covers ten seconds of
+    continuous writes of large values on two cores.
     """
     catch_up_bytes_min: int = 0
-    """A node that is short of memory keeps less, but at least this. By default it is a file's ``catch_up_bytes``."""
+    """The minimum to which a node that is low on memory reduces ``catch_up_bytes``.
+
+    If a configuration file sets ``catch_up_bytes``, that value is also the default of this one.
+    """
     snapshot_chunk_bytes: int = 256 * 1024
-    """Chunks are larger on a long link and while the log grows quickly, and smaller on a slow link (``catch_up``)."""
+    """The base size of one chunk of a snapshot transfer.
+
+    Chunks are larger on a link with high latency and while the log grows quickly, and smaller on a link with low
+    bandwidth (see ``catch_up``).
+    """
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
-    """The sender of a snapshot closes its file when no peer has pulled from it for this long. A receiver that has
-    caught up without the snapshot drops it after this long without a notice.
+    """The time after which an inactive snapshot transfer is cleaned up.
+
+    The sender closes the snapshot's file when no peer has requested a chunk for this long. A receiver that has caught
+    up without the snapshot discards it after this long without a ``SnapshotNotice``.
     """
     learner_patience_s: float = 30.0
     """The leader gives up adding a learner whose log makes no progress for this long. That is longer than any snapshot
@@ -122,8 +146,9 @@ class Options:
 def staggered(options: Options, name: str) -> Options:
     """Return ``options`` with a ``checkpoint_lag`` derived from the node's name, unless one is set already.
 
-    All nodes have the same log. If they wrote their checkpoints at the same index, no majority would be left that
-    answers at full speed. Names that count up (n1, n2, n3) are spread evenly: Fibonacci hashing, Knuth 6.4.
+    All nodes have the same log. If they all wrote their checkpoints at the same index, no majority would be left that
+    answers at full speed. The name is mapped by Fibonacci hashing (Knuth 6.4), which spreads consecutive names such as
+    n1, n2 and n3 evenly.
     """
     if options.checkpoint_lag:
         return options
@@ -132,9 +157,10 @@ def staggered(options: Options, name: str) -> Options:
 
 
 def shared(options: Options, groups: int) -> Options:
-    """Return the options for one of ``groups`` groups, whose logs together take as much room as one log would.
+    """Return the options for one of ``groups`` Raft groups, scaled so that all their logs together are as large as one.
 
-    The groups share their files, which also hold trimmed entries. So several groups get three quarters of the bytes.
+    With several groups, the total of ``checkpoint_bytes`` is reduced to three quarters. The reason is that the groups
+    share their log files, which therefore also hold entries that some groups have already trimmed.
     """
     total_bytes = options.checkpoint_bytes if groups == 1 else options.checkpoint_bytes * 3 // 4
     return replace(

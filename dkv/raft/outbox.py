@@ -1,6 +1,6 @@
-"""Collects the messages that a replica sends in one turn, with merging and flow control of the appends to each peer.
+"""Collects the messages that a replica sends in one turn, and merges and flow-controls the appends to each peer.
 
-A turn is one round of the node's work, with one write to its disk (``host``). The library is pysyncobj.
+A *turn* is one iteration of the node's Raft loop, with one write to its disk (``host``).
 """
 
 from __future__ import annotations
@@ -18,16 +18,18 @@ from dkv.raft.window import Window
 from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
-"""The longest time between two replies from a follower that has caught up. Half of ``check_quorum_s`` is used instead
-if that is less.
+"""The maximum time between two replies from a follower that has caught up.
 
-The heartbeats in between ask for no reply, which saves an idle node of six groups a quarter of its work. The limit is
-well below a second, because a leadership is handed over only to a follower that has replied within the last second
-(``status.CAUGHT_UP_CONTACT_S``).
+Half of ``check_quorum_s`` is used instead if that is less. The heartbeats in between ask for no reply, which saves an
+idle node with six groups a quarter of its work. The value is well below a second, because a leadership is transferred
+only to a follower that has replied within the last second (``status.CAUGHT_UP_CONTACT_S``).
 """
 
 APPENDS_PER_WINDOW: Final = 4
-"""Merging leaves at least this many appends in a window, so that the link carries one while another is flushed."""
+"""The minimum number of appends that must fit into a peer's flow control window, which limits merging of appends.
+
+The link can then carry one append while the follower flushes another to disk.
+"""
 
 
 @dataclass(slots=True)
@@ -42,12 +44,14 @@ class Outflow:
     sent_index: int = -1
     """The last index that was sent on this link in ``term``."""
     is_waiting: bool = False
-    """Whether the window was full at the last append, so that an acknowledgement should be followed by more."""
+    """Whether the flow control window was full at the last append, so the next acknowledgement should trigger more."""
     told_commit_index: int = -1
     """The commit index that was last sent on this link."""
     paused_until: float | None = None
-    """While sending is paused because the window is full, the time at which the pause ends at the latest. Meanwhile the
-    library is told that the peer is disconnected, so it sends nothing.
+    """The time at which a pause in sending to this peer ends at the latest, or None if sending is not paused.
+
+    Sending pauses when the flow control window is full. During the pause, pysyncobj is told that the peer is
+    disconnected, so that it sends nothing.
     """
     quiet_until: float = -NEVER
     """Until this time heartbeats ask for no reply, because the peer has confirmed all that was sent."""
@@ -61,10 +65,13 @@ class Outflow:
         self.quiet_until = -NEVER
 
     def admit(self, message: AppendEntries, now: float) -> AppendEntries:
-        """Return ``message`` and count it as in flight. While the window is full, return only a heartbeat.
+        """Apply flow control to an append, record it as in flight, and return the message to send.
 
-        A message without entries is marked ``quiet`` if it carries a new commit index, or if the peer has just replied.
-        Any other heartbeat asks for a reply. So does each at a full window, which lost messages would block otherwise.
+        While the window is full, the entries are removed, which leaves a heartbeat. That heartbeat always asks for a
+        reply, because otherwise lost messages could keep the window full forever.
+
+        If the window is not full, a message without entries is marked ``quiet`` (needing no reply) if it carries a new
+        commit index, or if the peer has just replied. Any other heartbeat asks for a reply.
         """
         self.is_waiting = self.window.is_full(message.commit_index)
         if self.is_waiting:
@@ -99,7 +106,9 @@ def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> Appen
 
 
 class Outbox:
-    """Holds a replica's outgoing messages in order until the turn sends them, and an ``Outflow`` for each peer."""
+    """Holds a replica's outgoing messages in order until the Raft loop sends them, and each peer's flow
+    control state.
+    """
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -126,12 +135,15 @@ class Outbox:
         return position is not None and isinstance(self._messages[position][1], SnapshotNotice)
 
     def notify(self, node: NodeId, notice: SnapshotNotice) -> None:
-        """Queue a notice, at most one per turn."""
+        """Queue a ``SnapshotNotice`` for ``node``, unless one is already queued."""
         if not self.has_notice(node):
             self._place(node, notice)
 
     def append(self, node: NodeId, message: AppendEntries, now: float) -> bool:
-        """Queue ``message``, or only a heartbeat. Return whether the window is full, which pauses the sending."""
+        """Queue an append for ``node``, or only a heartbeat if its flow control window is full.
+
+        Returns whether the window is now full, in which case sending to that peer pauses.
+        """
         position = self._last_append.get(node)
         previous = self._messages[position][1] if position is not None else None
         flow = self._flow(node)
@@ -155,8 +167,9 @@ class Outbox:
         return flow.is_waiting
 
     def replied(self, node: NodeId, *, lost: bool) -> bool:
-        """Note a reply to an append, and return whether it ends a pause. ``lost`` says that ``node`` did not get or
-        accept what was sent.
+        """Record a reply to an append, and return whether it ends a flow control pause for ``node``.
+
+        ``lost`` is true if the peer did not receive or did not accept what was sent.
         """
         flow = self._flow(node)
         if lost:
@@ -174,11 +187,13 @@ class Outbox:
         return self._flow(node).window
 
     def sent_index(self, node: NodeId) -> int:
-        """The last index that the link to ``node`` has carried, or -1 if that is forgotten."""
+        """Return the last log index sent to ``node`` on the current link, or -1 if that record was reset."""
         return self._flow(node).sent_index
 
     def has_told(self, node: NodeId, index: int) -> bool:
-        """Whether the link to ``node`` has carried the entries up to ``index``, and that they are committed."""
+        """Return whether ``node`` has been sent both the entries up to ``index`` and a commit index of at least
+        ``index``.
+        """
         flow = self._flow(node)
         return flow.told_commit_index >= index and flow.sent_index >= index
 
@@ -192,7 +207,10 @@ class Outbox:
         return flow is not None and flow.is_waiting
 
     def take_resumed(self, now: float) -> list[NodeId]:
-        """End the pauses that have timed out, since the awaited reply may have been lost. Return their peers."""
+        """End the flow control pauses that have timed out, and return the peers concerned.
+
+        Pauses time out because the reply that would end them may have been lost.
+        """
         resumed = [
             node for node, flow in self._flows.items() if flow.paused_until is not None and flow.paused_until <= now
         ]
@@ -201,9 +219,10 @@ class Outbox:
         return resumed
 
     def take_early(self, durable_term: int) -> list[tuple[NodeId, Message]]:
-        """Remove and return the messages that may be sent before the turn's disk write. The rest stay, in order.
+        """Remove and return the messages that may be sent before the log is flushed to disk. The others stay, in order.
 
-        Their term must be on disk: a node that forgot a term could lead it a second time, with other entries.
+        A message qualifies only if its term is already on disk (``durable_term``). Otherwise a node could forget that
+        term in a crash, and lead it a second time with different entries.
         """
         early: list[tuple[NodeId, Message]] = []
         if not self._messages:

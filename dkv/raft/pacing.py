@@ -1,8 +1,8 @@
-"""Paces the writes of a sharded node that is short of CPU time: all its groups propose together, once per period.
+"""Throttles the writes of a sharded node that is short of CPU: all its groups propose together, once per period.
 
-Many groups make small entries, and an entry with its fsyncs costs as much as a dozen sets. While the node waits for a
-CPU anyway, writes lose nothing by waiting here instead, where they form larger batches. A node with time to spare is
-never paced, and neither are reads, votes, or the steps of transactions.
+With many Raft groups the entries are small, and one entry with its fsyncs costs as much as a dozen sets. If the node
+has to wait for a CPU anyway, writes lose no time by waiting here instead, and they form larger batches. A node with
+spare CPU time is never throttled. Reads, votes and the steps of transactions are never throttled either.
 
 The ``Host`` has one ``Pacing``, and each ``GroupStore`` asks it before it proposes. This module does no I/O.
 """
@@ -17,29 +17,34 @@ WINDOW_S: Final = 0.2
 """The time over which the shortage of CPU is measured: several periods of a cgroup's CPU quota."""
 
 WAITING_SHARE_MIN = 0.3
-"""A node is paced only if it spends more than this fraction of the time waiting for a CPU. Five busy nodes on two cores
-wait for half of the time. They wait less once they are paced, and the threshold is low enough that this does not end
-the pacing.
+"""A node throttles its writes only if it spends more than this fraction of the time waiting for a CPU.
+
+Five busy nodes on two cores wait for half of the time. They wait less once they throttle, and the threshold is low
+enough that this does not switch the throttling off again.
 """
 
 PERIOD_S = 0.01
 PERIOD_S_MAX = 0.06
-"""The pacing period is ``PERIOD_S`` times the ratio of the node's waiting time to its running time, and at most
-``PERIOD_S_MAX``. That limit is reached when the node gets a seventh of a core or less.
+"""The maximum interval between a throttled node's batches of writes.
+
+The interval is ``PERIOD_S`` times the ratio of the node's time waiting for a CPU to its running time. It reaches this
+maximum when the node gets a seventh of a core or less.
 """
 
 WRITES_MIN = 8
 WRITE_S = 0.0007
-"""A node is paced only if one of its groups had ``WRITES_MIN`` concurrent writes during the last window, and the period
-is at most ``WRITE_S`` per concurrent write. With few clients, pacing would only delay their next writes while the node
-sat idle.
+"""The maximum throttling interval per concurrent write.
+
+In addition, a node throttles only if one of its groups had at least ``WRITES_MIN`` concurrent writes during the last
+measurement window. With few clients, throttling would only delay their next writes while the node sat idle.
 """
 
 
 class Pacing:
-    """Derives the pacing period from the node's CPU times, and says whether writes must wait.
+    """Throttles the writes of a node that is short of CPU, so that they form larger batches.
 
-    ``until`` is when the next writes may be proposed. Times are in seconds on the node's clock.
+    The interval between batches is derived from the node's CPU times. ``until`` is the time at which the next writes
+    may be proposed. Times are in seconds on the node's clock.
     """
 
     __slots__ = ("_due", "_ran_s", "_since", "_turn", "_waited_s", "_writes_max", "period_s", "until")
@@ -67,8 +72,10 @@ class Pacing:
         self._writes_max = 0
 
     def holds(self, now: float, turn: int) -> bool:
-        """Whether writes must wait. ``turn`` numbers the node's passes of Raft work: once one group has proposed in a
-        turn, all groups may propose in the same turn.
+        """Return whether writes must wait for the end of the current throttling interval.
+
+        ``turn`` is the number of the current iteration of the Raft loop. Once one group has proposed in an iteration,
+        all groups may propose in that iteration.
         """
         return now < self.until and turn != self._turn
 

@@ -1,9 +1,9 @@
 """Builds pysyncobj's engine without its threads, sockets, files and pickles. No other file imports pysyncobj.
 
-dkv hooks into the library in these places: a ``Transport`` (public); ``createJournal``, ``Serializer`` and
-``monotonicTime`` (module-level names of ``pysyncobj.syncobj``); and the private methods that ``_Engine`` overrides. The
-library's version and source are pinned and checked at start, because these hooks and the guard's rules depend on that
-exact source. ``docs/internals/raft.md`` has the reasons.
+dkv hooks into pysyncobj in these places: a ``Transport`` (public); ``createJournal``, ``Serializer`` and
+``monotonicTime`` (module-level names of ``pysyncobj.syncobj``); and the private methods that ``_Engine`` overrides.
+pysyncobj's version and source are pinned and checked at startup, because these hooks and the rules in ``guard`` depend
+on that exact source. ``docs/internals/raft.md`` has the reasons.
 """
 
 from __future__ import annotations
@@ -40,10 +40,13 @@ if TYPE_CHECKING:
 restore_inet_ntop()
 
 NEVER_S = 1e8
-"""The library's own election and compaction timers are switched off by setting them to three years."""
+"""A timeout of three years, which effectively switches off pysyncobj's own election and compaction timers."""
 
 FRAGMENT_BYTES = PROPOSAL_BYTES_MAX + 1024
-"""The library cuts an entry of this size or more into fragments, and reassembles them wrongly. No entry is so large."""
+"""The entry size from which pysyncobj splits an entry into fragments, which it then reassembles wrongly.
+
+It is set above the size of the largest entry, so that this never happens.
+"""
 
 LEADER = 2
 _PINNED_VERSION = "0.3.17"
@@ -61,7 +64,7 @@ def check_pin() -> None:
 
 
 class _Peer(Node):
-    """The library's ``Node`` for a node id. Its hash is the same in every process, so that a seeded simulation is
+    """pysyncobj's ``Node`` for a node id. Its hash is the same in every process, so seeded simulations are
     reproducible.
     """
 
@@ -74,20 +77,18 @@ class _Peer(Node):
 
 
 Peer = lru_cache(maxsize=256)(_Peer)
-"""Returns one cached ``_Peer`` per node id, because the library looks nodes up in sets and dictionaries some thirty
-times per entry.
-"""
+"""Returns one cached ``_Peer`` per node id, as pysyncobj looks nodes up in sets and dicts about 30 times per entry."""
 
 
 class _NoSockets(Poller):
-    """A poller that does nothing. The library's own would make a system call in each tick, for no sockets at all."""
+    """A poller that does nothing. pysyncobj's own would make a system call in each tick, although it has no sockets."""
 
     def poll(self, timeout: float) -> None:
         pass
 
 
 class _LogJournal(Journal):
-    """Presents ``Log`` as the library's ``Journal``, which addresses entries by their offset."""
+    """Presents dkv's ``Log`` as a pysyncobj ``Journal``, which addresses entries by their offset."""
 
     # __getitem__ and __len__ are bound to the list's own methods, since the library calls them some thirty times per
     # entry.
@@ -139,11 +140,12 @@ class _LogJournal(Journal):
 
 
 class _NoDumps(os.PathLike[str]):
-    """Replaces the library's ``Serializer``, because dkv stores and transfers states itself (see ``snapshots``).
+    """A stub for pysyncobj's ``Serializer``, because dkv stores and transfers states itself (see ``snapshots``).
 
-    The object also acts as the path of an existing file (this source file). Only if its dump file exists does the
-    library call ``deserialize`` in its first tick, from which it learns how the log begins. ``getTransmissionData``
-    returns a constant, because None would make the library spin; the resulting message becomes a ``SnapshotNotice``.
+    The object also serves as pysyncobj's dump file path, and points to an existing file (this source file). That is
+    needed because pysyncobj calls ``deserialize`` in its first tick only if the dump file exists, and that call tells
+    it how the log begins. ``getTransmissionData`` returns a constant, because None would make pysyncobj spin in a loop.
+    The message that pysyncobj builds from it is translated into a ``SnapshotNotice``.
     """
 
     def __init__(self, journal: _LogJournal, me: NodeId) -> None:
@@ -179,7 +181,9 @@ class _NoDumps(os.PathLike[str]):
 
 
 class _Transport(Transport):
-    """The library's ``Transport``, which passes each outgoing message to ``Library``, at once and in order."""
+    """A pysyncobj ``Transport`` that passes each outgoing message to dkv's adapter ``Library``, at once and
+    in order.
+    """
 
     def __init__(self, library: Library) -> None:
         super().__init__(None, None, None)
@@ -200,7 +204,9 @@ class _Transport(Transport):
 
 
 class _Engine(SyncObj):
-    """``SyncObj``, changed to apply entries through ``Library``, to send small appends, and never to compact."""
+    """pysyncobj's ``SyncObj``, changed to apply entries through dkv's adapter, send small appends, and never
+    compact.
+    """
 
     def __init__(self, library: Library, append_bytes: int, *args: Any, **kwargs: Any) -> None:
         self._library = library
@@ -253,7 +259,7 @@ def _install_hooks(clock: Clock) -> None:
 
 
 def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Clock) -> _Engine:
-    """Return an engine over ``log`` that reports to ``library``. It has not ticked yet."""
+    """Build a pysyncobj engine that uses ``log`` and reports to the adapter ``library``. It has not been ticked yet."""
     check_pin()
     _install_hooks(clock)
     journal = _LogJournal(log)

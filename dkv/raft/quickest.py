@@ -1,6 +1,7 @@
-"""The quickest of recent durations, which tells a distance from a queue.
+"""Tracks the minimum of recent round-trip times, to distinguish network distance from queueing.
 
-A queue makes some round trips longer, but distance makes all of them longer. Only speed depends on this file.
+A queue makes only some round trips longer, whereas distance makes all of them longer. This module affects only speed,
+not correctness.
 """
 
 from __future__ import annotations
@@ -10,16 +11,25 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 WINDOW_S: Final = 5.0
-"""A duration counts for one to two such windows. Under full load thousands pass meanwhile, and some meet no queue."""
+"""The length of the windows over which the minimum round-trip time is taken. A sample counts for one to two windows.
+
+Under full load there are thousands of round trips in that time, and some of them are not delayed by any queue.
+"""
 
 FAR_S: Final = 0.002
-"""Peers are *far* if even the quickest round trip takes longer than this. Nearer than that, a second round in flight
-costs more processor time than it saves waiting.
+"""Peers count as *far* if even the fastest round trip to them takes longer than this.
+
+Rounds of read confirmations overlap only if the peers are far. For nearer peers, a second round in flight costs more
+CPU time than it saves in waiting.
 """
 
 
 class Quickest:
-    """``duration_s`` is the least duration of this window and the last, or 0 before any is known."""
+    """Tracks the minimum of recently recorded durations.
+
+    ``duration_s`` is the minimum over the current and the previous window of ``WINDOW_S``, or 0 if nothing has been
+    recorded.
+    """
 
     def __init__(self) -> None:
         self.duration_s = 0.0

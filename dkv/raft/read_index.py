@@ -1,17 +1,20 @@
-"""Linearizable reads by ReadIndex (Raft §8, thesis §6.4), at the leader and at followers.
+"""Linearizable reads by ReadIndex (Raft §8, thesis §6.4), on the leader and on followers.
 
-The leader notes its commit index, and has a majority confirm its term *after* the read arrived (``ReadRounds``). A
-follower asks the leader for that index (``RemoteReads``). Either way, the read then waits until the index is applied on
-its own node (``Readers``).
+The leader notes its commit index, and has a majority confirm its term in a *round* of probes that starts after the read
+arrived (``ReadRounds``). A follower asks the leader for that index (``RemoteReads``). In both cases the read then waits
+until the index is applied on its own node (``Readers``).
 
-A follower's request also confirms the term: the follower sent it after the read had arrived, and knew no higher term
-then. So a round that serves only that request counts the follower without a probe, and of three voters needs no probe
-at all. The request confirms nothing for any other read, which may have arrived after it was sent.
+A follower's request also confirms the term: the follower sent it after the read had arrived, and knew of no higher term
+then. So a round that serves only that request can count the follower without probing it. With three voters, such a
+round needs no probe at all. The request confirms nothing for any other read, because that read may have arrived after
+the request was sent.
 
-Near its peers, a node has one round or request in flight. Far from them, several overlap (``next_round_at``).
+A node that is close to its peers has one round or request in flight at a time. If the peers are far away, several
+overlap (``next_round_at``).
 
-Invariant: an answer confirms only reads that arrived before its probe or request was first sent. So numbers only rise,
-and no reader joins a round that has begun. The clock decides when a round begins, but never what it confirms.
+Invariant: an answer confirms only reads that arrived before its probe or request was first sent. So round and request
+numbers only increase, and no read joins a round that has already begun. The clock decides when a round begins, but
+never what it confirms.
 
 A leader answers only after its term's first entry is committed, because until then it does not know what earlier
 leaders committed.
@@ -40,13 +43,19 @@ NO_LEADER_RETRY_S: Final = 0.2
 FREE_ROUNDS: Final = 8
 ROUNDS_PER_TRIP: Final = 32
 ROUNDS_MAX: Final = 64
-"""Where peers are far, a round begins at once while fewer than ``FREE_ROUNDS`` run. Further ones are spaced so that
-``ROUNDS_PER_TRIP`` fit into a round trip, which adds 3 % to a read at most. ``ROUNDS_MAX`` run only if nobody answers.
+"""The maximum number of ReadIndex rounds in flight at once. It is reached only if no peer answers.
+
+Rounds overlap only if the peers are far away. A new round then starts at once while fewer than ``FREE_ROUNDS`` are
+running. Further rounds are spaced so that ``ROUNDS_PER_TRIP`` of them fit into one round trip, which adds at most 3 %
+to a read's latency.
 """
 
 
 def next_round_at(running: int, last_began_at: float, round_trip_s: float) -> float:
-    """Return when another round may begin beside one or more that are running, or NEVER if one must end first."""
+    """Return when another ReadIndex round may start while ``running`` rounds are in flight (at least one).
+
+    Returns ``NEVER`` if a running round must end first.
+    """
     if round_trip_s <= FAR_S or running >= ROUNDS_MAX:
         return NEVER
     if running < FREE_ROUNDS:
@@ -79,10 +88,17 @@ class ReadRounds(Generic[R]):
         self._sent_at = 0.0
         self._quickest = Quickest()
         self.asker: NodeId | None = None
-        """The follower that has confirmed the term for all readers of the next round, by asking for each of them."""
+        """The follower whose requests make up all the reads waiting for the next round, or None if there is no such
+        follower.
+
+        Its requests already confirm the leader's term, so that round need not probe it.
+        """
 
     def begin(self, reader: R, asker: NodeId | None = None) -> None:
-        """Queue a reader for the next round. ``asker`` is the follower that has asked for it in the leader's term."""
+        """Queue a read for the next round of probes.
+
+        ``asker`` is the follower that requested the read, if it did so in the leader's current term.
+        """
         if not self._waiting:
             self.asker = asker
         elif asker != self.asker:
@@ -91,7 +107,9 @@ class ReadRounds(Generic[R]):
 
     @property
     def overlap_at(self) -> float:
-        """When the waiting readers get a round beside those that are running."""
+        """The time at which a new round may start for the waiting reads while other rounds are still running, or
+        ``NEVER``.
+        """
         if not self._waiting or not self._running:
             return NEVER
         return next_round_at(len(self._running), self._running[-1].began_at, self._quickest.duration_s)
@@ -125,19 +143,23 @@ class ReadRounds(Generic[R]):
             running.is_answered = True
 
     def awaits(self, number: int) -> bool:
-        """Whether round ``number`` lies among those that are running."""
+        """Return whether the probe round ``number`` is within the range of rounds that are still running."""
         return bool(self._running) and self._running[0].number <= number <= self._running[-1].number
 
     def lacks_majority(self, voters: Collection[NodeId]) -> bool:
-        """Whether too few voters have confirmed the oldest round, and no other is to begin meanwhile."""
+        """Return whether the oldest round of probes is still waiting for a majority, and no overlapping round is
+        scheduled.
+        """
         if not self._running or self.overlap_at < NEVER:
             return False
         return not is_majority(self._running[0].confirmed_by, voters)
 
     def take_served(self, voters: Collection[NodeId], now: float) -> tuple[int, list[R]] | None:
-        """End a round that a majority has confirmed, and return its read index and its readers.
+        """Remove a round that a majority has confirmed, and return its read index and its reads. Return None if there
+        is none.
 
-        Rounds end in order, except that the newest may have its majority from the start, by its asker.
+        Rounds normally end in order. The exception is the newest round, which may have a majority from the start,
+        because the follower that requested its reads counts as having confirmed it.
         """
         running = self._running
         if running and is_majority(running[0].confirmed_by, voters):
@@ -171,7 +193,7 @@ class ReadRounds(Generic[R]):
 
 
 class _Question(Generic[R]):
-    """A follower's request in flight. Each of its ``readers`` stands with the time of its arrival."""
+    """A follower's request for a read index that is in flight. ``readers`` holds (arrival time, reader) pairs."""
 
     def __init__(self, ticket: int, readers: list[tuple[float, R]], now: float) -> None:
         self.ticket = ticket
@@ -199,16 +221,18 @@ class RemoteReads(Generic[R]):
 
     @property
     def overlap_at(self) -> float:
-        """When the waiting readers get a request beside those in flight."""
+        """The time at which a new request may be sent for the waiting reads while others are in flight, or
+        ``NEVER``.
+        """
         if not self._waiting or not self._asked:
             return NEVER
         return next_round_at(len(self._asked), self._asked[-1].began_at, self._quickest.duration_s)
 
     def next_question(self, now: float, timeout_s: float) -> int | None:
-        """Return the number (``ticket``) of the request to send now, or None if no request is due.
+        """Return the number of the read index request to send to the leader now, or None if no request is due.
 
-        If the newest request times out, it is repeated with the same number. An answer to any of its copies is valid,
-        however slow the link is, because all were sent after these readers arrived.
+        If the newest request times out, it is resent with the same number. An answer to any of its copies is valid,
+        however slow the link is, because all copies were sent after the request's reads had arrived.
         """
         if self._waiting and (not self._asked or now >= self.overlap_at):
             self._ticket += 1
@@ -226,7 +250,10 @@ class RemoteReads(Generic[R]):
         self._quickest = Quickest()
 
     def answered(self, ticket: int, now: float) -> list[R]:
-        """Remove and return the readers of request ``ticket`` and of earlier ones; none if it is not in flight."""
+        """Handle the leader's answer to the request numbered ``ticket``: remove and return the reads that it serves.
+
+        These are the reads of that request and of all earlier ones. The list is empty if that request is not in flight.
+        """
         served: list[R] = []
         while self._asked and self._asked[0].ticket <= ticket <= self._ticket:
             question = self._asked.pop(0)
@@ -255,13 +282,17 @@ class RemoteReads(Generic[R]):
 
 
 TICKET_BITS = 62
-"""A replica numbers its read index requests from a random number of this many bits. An answer to a request from before
-a restart may still arrive, with an outdated index, and must not be taken for the answer to a new request.
+"""The number of bits in the random value from which a replica starts numbering its read index requests.
+
+The start is random because an answer to a request from before a restart may still arrive, with an outdated index. It
+must not be mistaken for the answer to a new request.
 """
 
 
 class RemoteReader:
-    """A follower's request for a read index, as a reader in the leader's rounds."""
+    """A follower's request for a read index, while it waits on the leader for a majority to confirm the
+    leader's term.
+    """
 
     __slots__ = ("node", "ticket")
 
@@ -297,7 +328,10 @@ class Readers:
             self._remote.begin(ticket, now)
 
     def asked(self, node: NodeId, request: ReadIndexRequest, term: int) -> None:
-        """Queue a follower's request for the next round of this leader, which is in ``term``."""
+        """On the leader, queue a follower's request for a read index for the next round of probes.
+
+        ``term`` is the leader's current term.
+        """
         self._rounds.begin(RemoteReader(node, request.ticket), node if request.term == term else None)
 
     def confirmed(self, node: NodeId, number: int) -> None:
@@ -310,11 +344,13 @@ class Readers:
         return self._rounds.lacks_majority(voters)
 
     def next_timer(self) -> float:
-        """Return when a leader begins its next round, or sends the last to the voters that were left out of it."""
+        """Return when the leader must start its next round of read probes, or send the last one to the voters it
+        skipped.
+        """
         return NEVER if self._rounds.idle else min(self._rounds.overlap_at, self._thrifty_quorum.due)
 
     def next_question_at(self) -> float:
-        """Return when a follower sends its next request, if no answer comes before."""
+        """Return when this follower sends its next request for a read index, unless an answer arrives before then."""
         return self._remote.overlap_at
 
     @property
@@ -337,7 +373,10 @@ class Readers:
         heapq.heappush(self._awaiting, (index, self._sequence, ticket))
 
     def lead(self, term: int, commit_index: int, voters: Collection[NodeId], me: NodeId, now: float) -> None:
-        """Serve a confirmed round, and start or repeat one. Only for a leader whose term's first entry is committed."""
+        """On the leader, serve the reads whose probe round a majority has confirmed, and start or resend a round.
+
+        Call this only after the first entry of the leader's term is committed.
+        """
         if self._rounds.idle:
             return
         if self._serve(term, voters, now) or not self._rounds.is_running:
@@ -357,7 +396,7 @@ class Readers:
                 self._send(voter, ReadProbe(term, number))
 
     def _serve(self, term: int, voters: Collection[NodeId], now: float) -> bool:
-        """Serve the rounds that have their majority, and return whether there were any."""
+        """Serve the reads of all probe rounds that a majority has confirmed, and return whether there were any."""
         has_served = False
         while (served := self._rounds.take_served(voters, now)) is not None:
             has_served = True
@@ -384,13 +423,18 @@ class Readers:
         return []
 
     def deposed(self, now: float) -> None:
-        """Queue this node's readers for a request to the next leader. Followers repeat their requests by themselves."""
+        """After losing the leadership, queue this node's own reads for a read index request to the next leader.
+
+        The requests of followers are dropped, because the followers resend them.
+        """
         for reader in self._rounds.take_all():
             if not isinstance(reader, RemoteReader):
                 self._remote.begin(reader, now)
 
     def became_leader(self) -> None:
-        """Move the readers that waited for another leader's answer into this replica's own rounds."""
+        """After winning an election, move the reads that waited for the previous leader into this node's own probe
+        rounds.
+        """
         for reader in self._remote.take_all():
             self._rounds.begin(reader)
 

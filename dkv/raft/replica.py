@@ -1,12 +1,13 @@
-"""One member of a Raft group, assembled from pysyncobj ("the library"), its ``Guard``, and the parts that it lacks.
+"""One member of a Raft group, assembled from pysyncobj, the ``Guard`` against its bugs, and the parts that it lacks.
 
-A replica is deterministic and driven from outside, in *turns* (``host``). Messages, proposals and link events go in.
-After ``tick`` and the caller's commit of the log to disk, messages come out, and requests' outcomes are passed to their
-callbacks (*tickets*). A replica has no thread, socket or clock of its own, so the simulator runs this same class.
+A replica is deterministic, and is driven from outside in *turns*, which are iterations of the Raft loop (``host``). Its
+inputs are messages, proposals and link events. After ``tick`` and the caller's commit of the log to disk, it outputs
+messages, and passes the outcomes of requests to their callbacks (*tickets*). A replica has no thread, socket or clock
+of its own, so the simulator can run this same class.
 
-Invariant: nothing that ``tick`` or ``receive`` produced leaves before that commit (``take_messages``,
-``after_commit``), except the messages and outcomes that do not depend on it (``take_early_messages``,
-``deliver_outcomes``).
+Invariant: the output of ``tick`` and ``receive`` is released only after that disk commit (``take_messages``,
+``after_commit``). The only exceptions are messages and outcomes that do not depend on the commit
+(``take_early_messages``, ``deliver_outcomes``).
 """
 
 from __future__ import annotations
@@ -117,8 +118,9 @@ class Dispatch:
 M = TypeVar("M", bound=StateMachine)
 
 ARRIVING_S_MAX: Final = 90.0
-"""Arriving bytes count as contact for at most this long after the group's last whole message. A full window and the
-largest entry take about that long at 1 Mbit/s.
+"""For how long after a group's last complete message a partly received message still counts as contact with a peer.
+
+Sending a full flow control window plus the largest entry takes about that long at 1 Mbit/s.
 """
 
 _REGULAR: Final = bytes([m.REGULAR])
@@ -128,16 +130,18 @@ _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 class Replica(Generic[M]):
     """This node's member of one Raft group. ``M`` is the type of its state machine.
 
-    In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
-    storage's commit, ``take_messages`` and ``after_commit``, in that order. While a slow commit runs it may call
-    ``deliver_outcomes``. If ``is_term_durable``, it may also pass in reads and what ``may_receive_during_flush``, and
-    call ``advance`` and ``serve_reads``. Reads are also served between two turns: see ``may_receive_between_turns``.
+    In each iteration of the Raft loop (a *turn*), the caller first passes in messages and requests. It then calls
+    ``tick``, ``take_early_messages``, the storage's commit, ``take_messages`` and ``after_commit``, in that order.
 
-    Only the replica changes its ``log``. Callers reach all that is not part of a turn through these parts:
+    While a slow disk commit runs, the caller may call ``deliver_outcomes``. If ``is_term_durable`` is true, it may then
+    also pass in reads and the messages that ``may_receive_during_flush`` allows, and call ``advance`` and
+    ``serve_reads``. Reads are also served between two turns: see ``may_receive_between_turns``.
+
+    Only the replica itself changes its ``log``. Everything outside the turn is available through these attributes:
 
     - ``state``: checkpoints, snapshots and their memory;
     - ``freshness``: whether there is a leader, and how old the applied state may be;
-    - ``follower``, ``leadership`` and ``voter_changes``: what it is doing in each role.
+    - ``follower``, ``leadership`` and ``voter_changes``: what the replica is doing in each role.
     """
 
     def __init__(
@@ -157,9 +161,10 @@ class Replica(Generic[M]):
         hit: Hit = pass_by,
         is_still_member: Callable[[], bool] = bool,
     ) -> None:
-        """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``.
+        """Open the log and load the checkpoint. Later ticks apply the newer entries. Blocks, and raises ``Damaged``.
 
-        ``is_still_member()`` says that this replica gets its vote back after losing it. It is a learner meanwhile.
+        ``is_still_member()`` is consulted if this replica is removed from the voters. It returns True if the replica is
+        going to become a voter again. The replica's role is then learner instead of removed.
         """
         self.group = group
         self.me = me
@@ -283,7 +288,7 @@ class Replica(Generic[M]):
             self.peer_lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
-        """Note that the peer's process closed a link. If that peer leads, do not wait out the election timeout."""
+        """Handle a peer's process closing its link. If that peer is the leader, start an election early."""
         if node == self._library.leader:
             self._candidate.elections.lost_leader(self._clock.now())
 
@@ -309,9 +314,10 @@ class Replica(Generic[M]):
         return is_overdue and node == self.leader and now - self.follower.heard_at < ARRIVING_S_MAX
 
     def bytes_arrived(self, node: NodeId) -> None:
-        """Count bytes of an append or a snapshot, of any group, as contact with ``node``.
+        """Treat the arrival of part of an append or a snapshot from ``node``, for any Raft group, as contact with it.
 
-        That only postpones elections. It confirms no read, and does not make this replica's state count as fresher.
+        This only postpones elections. It confirms no read, and does not make this replica's state count as more up to
+        date.
         """
         if not self.awaits_contact(node):
             return
@@ -325,18 +331,20 @@ class Replica(Generic[M]):
     # ---- requests
 
     def may_receive_between_turns(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` may be received between two turns, because it changes nothing that goes to disk. The
-        caller then asks ``needs_turn``, and for a message of a read calls ``serve_reads``.
+        """Return whether ``message`` may be handled outside an iteration of the Raft loop, as it causes no disk write.
+
+        After handling such a message, the caller must check ``needs_turn``. If it was a ReadIndex message, the caller
+        must also call ``serve_reads``.
         """
         if isinstance(message, m.AppendReply):
             return self.leadership.can_only_commit(sender, message) and not self._is_reconfiguring
         return isinstance(message, m.OF_READS) and message.term == self._durable_term == self._library.term
 
     def may_receive_during_flush(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` may be received while the turn's commit is written.
+        """Return whether ``message`` may be handled while the log is being flushed to disk.
 
-        The library counts the leader's own copy of every entry. So a reply must wait if it acknowledges an entry that
-        this node's disk does not have yet.
+        pysyncobj always counts the leader's own copy of an entry towards the majority. So a follower's reply must wait
+        if it acknowledges an entry that is not on the leader's own disk yet.
         """
         if not self.is_term_durable:
             return False
@@ -345,7 +353,11 @@ class Replica(Generic[M]):
         return isinstance(message, m.OF_READS)
 
     def needs_turn(self) -> bool:
-        """Whether what was received between two turns lets a tick commit, apply what a read waits for, or must send."""
+        """Return whether the messages handled since the last iteration of the Raft loop require a new iteration.
+
+        That is the case if entries can now be committed, if a read waits for committed entries to be applied, or if a
+        message must be sent.
+        """
         library = self._library
         if library.is_leader:
             return self.leadership.must_send_commit_index or library.may_commit()
@@ -353,7 +365,9 @@ class Replica(Generic[M]):
         return is_awaited or self.follower.must_request_updates
 
     def awaits_probes(self) -> bool:
-        """Whether this leader's oldest round of reads lacks its majority, so that ``serve_reads`` has no work."""
+        """Return whether this leader's reads still wait for a majority of probe replies, so ``serve_reads`` has no
+        work.
+        """
         return self._readers.lacks_majority(self.log.voters)
 
     def reads_timer(self) -> float:
@@ -363,7 +377,10 @@ class Replica(Generic[M]):
         return self._readers.next_timer() if self.leadership.can_serve_reads else NEVER
 
     def take_idle_heartbeat(self, sender: NodeId, message: m.AppendEntries) -> bool:
-        """Between two turns, take a heartbeat that only restarts the election timer. False if it needs a turn."""
+        """Try to handle a plain heartbeat outside the Raft loop, by only restarting the election timer.
+
+        Returns False if the message needs a full iteration of the Raft loop instead.
+        """
         is_taken = not self._readers.is_asking and self.follower.take_idle_heartbeat(sender, message)
         if is_taken:
             self.freshness.ticked_at = self.follower.heard_at  # Or the next tick would take the gap for a pause.
@@ -371,7 +388,7 @@ class Replica(Generic[M]):
 
     @property
     def is_term_durable(self) -> bool:
-        """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
+        """Whether the current term is on disk, so that messages of this term may be sent before the next disk flush."""
         return self._durable_term == self._library.term
 
     def propose(self, payload: bytes, ticket: Ticket) -> None:
@@ -461,10 +478,10 @@ class Replica(Generic[M]):
         self.follower.ticked_index = self.log.last_index
 
     def advance(self) -> None:
-        """While the turn's commit is written, commit and apply what does not depend on it.
+        """While the log is being flushed to disk, commit and apply the entries that do not depend on that flush.
 
-        A leader commits the entries of earlier turns that have found their majority. A follower applies committed
-        entries if a read waits for them. Neither changes the log or sends a heartbeat.
+        A leader commits previously flushed entries that a majority now has. A follower applies committed entries if a
+        read waits for them. Neither changes the log or sends a heartbeat.
         """
         library = self._library
         if not library.is_leader:
@@ -481,29 +498,33 @@ class Replica(Generic[M]):
         self._read_step(self._clock.now())
 
     def take_early_messages(self) -> list[tuple[NodeId, m.Message]]:
-        """Return the messages that may be sent before the commit: above all appends, so that all disks write at once.
+        """Return the messages that may be sent before the log is flushed to disk.
 
-        This is safe because the leader counts its own copy of an entry only together with the followers' replies, and
-        reads those only after its own commit of that entry.
+        These are mainly appends, so that the leader and the followers write to their disks at the same time. This is
+        safe because the leader counts its own copy of an entry only together with the followers' replies. It processes
+        those replies only after it has flushed that entry itself.
         """
         return self._outbox.take_early(self._durable_term)
 
     def take_messages(self) -> list[tuple[NodeId, m.Message]]:
-        """Return the remaining messages. Call after the turn's commit."""
+        """Return the remaining outgoing messages. Call this after the log has been flushed to disk."""
         return self._outbox.take()
 
     def after_commit(self, *, short_of_room: bool = False) -> None:
-        """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
+        """Deliver the outcomes of requests, and write part of a checkpoint if one is due. Call this after the disk
+        flush.
+        """
         self._durable_term = self.log.term
         self._durable_index = self.log.last_index
         self.deliver_outcomes()
         self.state.after_commit(self._library.applied_index, short_of_room=short_of_room)
 
     def deliver_outcomes(self) -> None:
-        """Deliver the tickets' outcomes if the term is on disk. May be called while the turn's commit is written.
+        """Pass the outcomes of finished requests to their callbacks, if the current term is on disk.
 
-        An outcome depends only on committed entries, and those are on a majority of the disks: the leader counts its
-        own copy of an entry no earlier than in the turn after the one that wrote it.
+        This may be called while the log is being flushed. That is safe because an outcome depends only on committed
+        entries, and those are already on a majority of the disks. The leader counts its own copy of an entry only after
+        the iteration of the Raft loop that wrote it.
         """
         if self._ends and self.is_term_durable:
             ends, self._ends = self._ends, []
@@ -511,7 +532,9 @@ class Replica(Generic[M]):
                 ticket.complete(value) if error is None else ticket.fail(error)
 
     def has_more_work(self) -> bool:
-        """Whether another turn should follow at once, because there is progress to make without any input."""
+        """Return whether the Raft loop should run again at once, because this replica can make progress without any
+        input.
+        """
         alone_and_behind = self._is_alone and self.log.last_index > self._library.commit_index
         is_due = (
             self.follower.has_postponed_tick
@@ -621,7 +644,7 @@ class Replica(Generic[M]):
 
     @property
     def leader(self) -> NodeId | None:
-        """The current leader, or None once it is no longer heard."""
+        """The current leader, or None if its messages have stopped arriving."""
         return self.freshness.leader
 
     @property

@@ -1,10 +1,11 @@
 """Transfers a snapshot to a follower whose next entry is no longer in the leader's log (Raft §7).
 
-A snapshot is the leader's newest checkpoint file, which the follower pulls by offset. The follower asks for the next
-chunk when it has the last, so flow control needs no window, a lost chunk is asked for again, and the sender keeps
-nothing but an open file. The follower stores the bytes, verifies all of them, and loads a second state machine from
-them in the background. Only then does it replace its log and its state machine, both in one turn (a pass of the node's
-Raft work, see ``host``).
+A snapshot is the leader's newest checkpoint file, which the follower requests (*pulls*) chunk by chunk. The follower
+requests the next chunk only after it has received the previous one. So flow control needs no window, a lost chunk is
+simply requested again, and the sender keeps no state except an open file.
+
+The follower stores the bytes, verifies all of them, and loads a second state machine from them in the background. Only
+then does it replace its log and its state machine, both in one iteration of the Raft loop (see ``host``).
 """
 
 from __future__ import annotations
@@ -34,11 +35,17 @@ turns.
 """
 
 RETRY_DOUBLINGS_MAX = 2
-"""The wait for a chunk doubles with each retry, up to this many times, so that copies do not fill a congested link."""
+"""How many times the timeout for a snapshot chunk may double. It doubles with each retry of the request.
+
+The timeout grows so that duplicate chunks do not fill a congested link.
+"""
 
 
 class SnapshotSender:
-    """Answers followers' pulls with chunks of a checkpoint. A superseded checkpoint stays open while it is pulled."""
+    """Answers followers' requests for snapshot chunks, by reading from a checkpoint file.
+
+    A checkpoint that a newer one has replaced stays open as long as a follower is still downloading it.
+    """
 
     def __init__(self, store: CheckpointStore, options: Options) -> None:
         self._store = store
@@ -94,7 +101,11 @@ class SnapshotSender:
 
 @dataclass(slots=True)
 class _Transfer:
-    """``unanswered_s`` is for how long the leader has been heard since the last pull, up to the time ``heard_at``."""
+    """The state of the snapshot download that a follower has in progress.
+
+    ``heard_at`` is the time of the leader's latest message. ``unanswered_s`` is how long, up to that time, the leader
+    has kept sending messages without answering the last chunk request.
+    """
 
     leader: NodeId
     heard_at: float
@@ -118,9 +129,9 @@ class ReadySnapshot(Generic[M]):
 
 
 class SnapshotReceiver(Generic[M]):
-    """Pulls one snapshot at a time from the leader, stores it, and verifies and loads it in the background.
+    """Downloads one snapshot at a time from the leader, stores it, and verifies and loads it in the background.
 
-    A whole snapshot is not loaded as long as ``must_wait()``.
+    Loading a completely received snapshot is postponed as long as the callback ``must_wait()`` returns True.
     """
 
     def __init__(
@@ -141,7 +152,10 @@ class SnapshotReceiver(Generic[M]):
         self.retried_snapshots = 0
 
     def needed(self, leader: NodeId, term: int, now: float) -> SnapshotPull | None:
-        """Handle a notice of ``leader``. Return the first pull of a new transfer, or the retry of a lost pull."""
+        """Handle a ``SnapshotNotice`` from ``leader``, and return the chunk request to send, or None.
+
+        The request is either the first one of a new transfer, or the retry of one that got no answer.
+        """
         if self._ready is not None:
             return None
         if self._transfer is not None:
@@ -155,7 +169,9 @@ class SnapshotReceiver(Generic[M]):
         return SnapshotPull(term, 0, 0)
 
     def chunk(self, sender: NodeId, chunk: SnapshotChunk, term: int, now: float) -> SnapshotPull | None:
-        """Store a chunk and return the pull for the next one. After the last chunk, start the verification."""
+        """Store a received chunk, and return the request for the next one. After the last chunk, start the
+        verification.
+        """
         transfer = self._transfer
         if transfer is None or sender != transfer.leader or transfer.is_whole:
             return None
@@ -177,16 +193,20 @@ class SnapshotReceiver(Generic[M]):
         return None
 
     def load_if_due(self) -> None:
-        """Start to verify and load a whole snapshot, unless that has begun or must wait."""
+        """Start verifying and loading a completely received snapshot, unless that has begun or
+        ``must_wait()`` is true.
+        """
         transfer = self._transfer
         if transfer is not None and transfer.is_whole and not transfer.verifying and not self._must_wait():
             assert transfer.sink is not None, "a whole snapshot has no file"
             self._verify(transfer, transfer.sink)
 
     def _retry(self, transfer: _Transfer, term: int, now: float) -> SnapshotPull | None:
-        """Return the last pull again, if notices have kept coming for ``snapshot_retry_s`` without its chunk.
+        """Return the last chunk request again, if it has gone unanswered for ``snapshot_retry_s``. Otherwise return
+        None.
 
-        A gap between notices does not count, since on a slow link they wait behind the chunk that is still arriving.
+        Only the time in which the leader's ``SnapshotNotice`` messages keep arriving is counted. Gaps between them are
+        not, because on a slow link they are queued behind the chunk that is still arriving.
         """
         transfer.unanswered_s += min(now - transfer.heard_at, self._options.heartbeat_s)
         transfer.heard_at = now
@@ -198,7 +218,9 @@ class SnapshotReceiver(Generic[M]):
         return SnapshotPull(term, transfer.index, transfer.offset)
 
     def _count_interruption(self, transfer: _Transfer) -> None:
-        """Count a transfer once, and only if a part of it has arrived."""
+        """Count the transfer in ``retried_snapshots``, at most once, and only if some of its data has already
+        arrived.
+        """
         if transfer.offset and not transfer.was_interrupted:
             transfer.was_interrupted = True
             self.retried_snapshots += 1
@@ -209,7 +231,10 @@ class SnapshotReceiver(Generic[M]):
         return ready
 
     def drop_up_to(self, index: int) -> M | None:
-        """Give up a snapshot that ends at or before ``index``. Return its machine for freeing, if that is loaded."""
+        """Discard the snapshot in progress if it ends at or before the log index ``index``.
+
+        If its state machine was already loaded, return that, so that the caller can free it.
+        """
         transfer = self._transfer
         if transfer is not None and transfer.index <= index and not transfer.verifying:
             self.abort()
@@ -230,7 +255,10 @@ class SnapshotReceiver(Generic[M]):
         return (0, 0) if self._transfer is None else (self._transfer.offset, self._transfer.size_bytes)
 
     def make_room(self) -> None:
-        """Abort a transfer to free disk space. A snapshot that is being loaded is kept: installing it frees space."""
+        """Abort the snapshot download to free disk space.
+
+        A snapshot that is already being loaded is kept, because installing it frees space too.
+        """
         if self._transfer is not None and not self._transfer.verifying:
             self.abort()
 

@@ -38,8 +38,9 @@ from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, Snap
 from dkv.raft.storage.recovery import RecoveryPoint, read_through
 
 PAUSE_TURNS: Final = 1000
-"""The number of turns to wait before another attempt after a checkpoint found the disk full, unless space is freed
-earlier. That is seconds under load, and a minute when idle.
+"""The number of turns (passes of the node's Raft work) to wait after a checkpoint found the disk full.
+
+The next attempt comes sooner if space is freed. The wait lasts seconds under load, and a minute on an idle node.
 """
 
 SHRUNK_SHARE_MIN: Final = 1 / 32
@@ -48,37 +49,57 @@ one.
 """
 
 FIXED_COST_BYTES: Final = 512 * 1024
-"""What a checkpoint costs beyond its size: its flushes and the trim take about as long as writing this much."""
+"""The fixed cost of a checkpoint, expressed in bytes.
+
+Flushing the checkpoint and trimming the log take about as long as writing this many bytes.
+"""
 
 PACE_FACTOR: Final = 2
-"""A checkpoint is written at least this many times as fast as the log grows, with up to ``append_bytes`` in a turn. A
-flooded node has few turns: at one block each, its log would grow to several times the state before it is trimmed.
+"""A checkpoint is written at least this many times as fast as the log grows.
+
+One turn (a pass of the node's Raft work) writes up to ``append_bytes``. An overloaded node has few turns. If it wrote
+only one block per turn, its log would grow to several times the size of the state before it is trimmed.
 """
 
 SHORT_PACE_FACTOR: Final = 4
-"""The same while memory is short. What is written during a checkpoint takes memory twice: in the log, and
-beside the old value that the checkpoint still needs.
+"""Replaces ``PACE_FACTOR`` while memory is short: how many times as fast as the log a checkpoint grows.
 
-The limit for a turn is then this many windows. A follower that catches up appends a whole window in each turn.
+A value that is set during a checkpoint takes memory twice: in the log, and beside the old value that the checkpoint
+still needs.
+
+The limit for one turn (a pass of the node's Raft work) is then this many flow-control windows, because a follower that
+catches up appends a whole window of entries in each turn.
 """
 
 SHORT_RETIRE_STEPS: Final = 64
-"""While memory is short, a turn takes so many steps of freeing the state that a snapshot has replaced. They free more
-than the window of entries takes that a follower appends in each turn of its catch-up.
+"""The number of steps per turn in which a state that a snapshot replaced is freed while memory is short.
+
+A follower that catches up appends one flow-control window of entries in each turn (a pass of the node's Raft work).
+This many steps free more memory than those entries take.
 """
 
 KEYS_PER_ENTRY: Final = 3
 LOADED_BYTES_PER_ENTRY: Final = 4000
-"""A start replays a small entry in the time in which it loads this many small keys, or bytes of large values."""
+"""The cost of replaying one small log entry at startup, compared with loading a checkpoint.
+
+The replay takes as long as loading ``KEYS_PER_ENTRY`` small keys, or ``LOADED_BYTES_PER_ENTRY`` bytes of large values.
+"""
 
 STATE_BYTES_PER_ENTRY: Final = 400
-"""A small entry takes 300 bytes of memory, which is less than half of what this much of a checkpoint's state takes."""
+"""The log may keep one extra entry for each this many bytes of state.
+
+A small entry takes 300 bytes of memory. That is less than half of the memory that this many bytes of a checkpoint take
+once they are loaded.
+"""
 
 log = logging.getLogger(__name__)
 
 
 def spare_entries(usual_entries: int, keys: int, size_bytes: int) -> int:
-    """Return how many entries beyond the usual ones at most double a start, and add at most half to the memory."""
+    """Return how many entries the log may hold in addition to ``usual_entries``, for a state of this size.
+
+    The extra entries at most double the startup time, and increase the memory use by at most half.
+    """
     by_time = usual_entries + keys // KEYS_PER_ENTRY + size_bytes // LOADED_BYTES_PER_ENTRY
     return min(by_time, size_bytes // STATE_BYTES_PER_ENTRY)
 
@@ -111,11 +132,11 @@ class Checkpointing:
         self.log_share: float = LOG_SHARE
         self.catch_up_bytes_max = sys.maxsize
         self.is_short_of_memory = False
-        """What the node's budget of memory allows: see ``State.limit_log``."""
+        """Whether the node is short of memory. ``State.limit_log`` sets this and the two log limits above it."""
         self.wanted_index = 0
-        """The index that a checkpoint is to cover, for a backup or to free memory."""
+        """The log index that a requested checkpoint must cover. A backup or a shortage of memory requests one."""
         self.is_bad = False
-        """Whether the newest checkpoint was found damaged. Another is then due at once, even at the same index."""
+        """Whether the newest checkpoint was found damaged. If so, a new one is due at once, even at the same index."""
         self._state_bytes = self._appended_before_bytes = 0
         self._blocks: Iterator[bytes] | None = None
         self._writer: CheckpointWriter | None = None
@@ -127,17 +148,20 @@ class Checkpointing:
         self._header_bytes = 0
         """The size of the entries in the newest checkpoint's header."""
         self._least_bytes = options.checkpoint_bytes // 4
-        """Less than this is not worth a checkpoint."""
+        """The minimum number of bytes for which it is worth writing a checkpoint."""
         self._tail_bytes = options.keep_bytes
-        """How much of the log that the newest checkpoint covers is kept."""
+        """The size limit of the entries that stay in the log although the newest checkpoint covers them."""
         self._peak_bytes = 0
-        """The largest size of the state since the last checkpoint began. The log still holds what has gone since."""
+        """The largest size of the state since the last checkpoint began.
+
+        Data that was deleted from the state since then still takes space in the log.
+        """
         self.found_no_room = False
         self.catch_up = CatchUp(options)
         self._held_bytes = 0
         """The size of the entries that the last trim has kept only for peers that are catching up."""
         self.catch_up_bytes = 0
-        """The memory of those entries."""
+        """The estimated memory of the log entries that are kept only for peers that are catching up."""
 
     @property
     def is_writing(self) -> bool:
@@ -145,12 +169,18 @@ class Checkpointing:
         return self._preparing or self._blocks is not None
 
     def free_memory(self) -> None:
-        """Have a long log trimmed by a checkpoint, if memory is short. Call when a snapshot is coming."""
+        """If memory is short and the log is long, request a checkpoint so that the log gets trimmed.
+
+        Call this when a snapshot is about to be received.
+        """
         if self.is_short_of_memory and self._log.size_bytes > self._least_bytes + self._kept_bytes():
             self.wanted_index = max(self.wanted_index, self._log.commit_index)
 
     def is_freeing_memory(self) -> bool:
-        """Whether memory is short and a checkpoint is under way. One that has found no room is not waited for."""
+        """Whether memory is short and a checkpoint is being written or flushed.
+
+        A checkpoint that has found the disk full does not count, so that callers do not wait for it.
+        """
         return self.is_short_of_memory and (self.is_writing or self._flushing)
 
     def step(self, applied_index: int, machine: StateMachine, *, short_of_room: bool = False) -> None:
@@ -170,7 +200,7 @@ class Checkpointing:
                 self._begin(applied_index, machine)
 
     def _due_bytes(self) -> int:
-        """How much of the checkpoint should be written at the end of this turn."""
+        """Return how many bytes of the current checkpoint should have been written by the end of this turn."""
         grown_bytes = self._log.appended_bytes - self._appended_before_bytes
         if self.is_short_of_memory:
             turn_bytes = SHORT_PACE_FACTOR * (self._options.window_bytes + self._options.append_bytes)
@@ -241,7 +271,10 @@ class Checkpointing:
         return max(self.written_bytes + self._header_bytes, self._peak_bytes) > 2 * size_bytes + self._least_bytes
 
     def _base_bytes(self, index: int) -> int:
-        """The size of the two entries that a checkpoint at ``index`` has in its header, and that stay in the log."""
+        """Return the size of the last two log entries up to ``index``.
+
+        A checkpoint at ``index`` stores these entries in its header, and they also stay in the log.
+        """
         log = self._log
         if not log.first_index < index <= log.last_index:  # As when a snapshot has just replaced the log.
             return 0
@@ -256,9 +289,10 @@ class Checkpointing:
         return self._log.size_bytes > limit_bytes and self._base_bytes(applied_index) > limit_bytes
 
     def _saves_more_than_it_writes(self, applied_index: int, size_bytes: int) -> bool:
-        """Estimate that for a state that has halved.
+        """Estimate whether a checkpoint frees more bytes than it writes. Called when the state has halved in size.
 
-        Besides the keys, a checkpoint has its header, and about as much history and as many ids as the last one had.
+        Besides the keys, the estimate counts the checkpoint's header, and about as much history and as many request ids
+        as the last checkpoint had.
         """
         base_bytes = self._base_bytes(applied_index)
         extra_bytes = max(0, self._state_bytes - self._frozen_bytes)
@@ -268,13 +302,17 @@ class Checkpointing:
         return old_bytes + trimmed_bytes - new_bytes > new_bytes + FIXED_COST_BYTES
 
     def _tail_bytes_for(self, size_bytes: int) -> int:
-        """The tail for a state of this size. A snapshot of a small state costs less than a long tail."""
+        """Return how many bytes of checkpointed entries the log keeps for lagging peers, given the state's size.
+
+        A small state gets a shorter tail, because sending a snapshot of it costs less than a long tail of entries.
+        """
         keep_bytes = self._options.keep_bytes
         return min(keep_bytes, max(keep_bytes // 4, size_bytes))
 
     def _kept_bytes(self) -> int:
-        """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
-        not count towards the next checkpoint.
+        """Return the size allowed for log entries that are kept although the last checkpoint covers them.
+
+        These bytes do not count towards the log size at which the next checkpoint is due.
         """
         return max(self._tail_bytes, self._header_bytes) + self._held_bytes if self.index else 0
 
@@ -338,7 +376,10 @@ class Checkpointing:
         self._store.discard([header.last.index for header in self._store.headers() if header.last.index < index])
 
     def finish_trim(self) -> None:
-        """Trim the log as the last process would have, had it not crashed after its checkpoint. Call after a start."""
+        """Trim the log up to the newest checkpoint. Call after startup.
+
+        The previous process may have crashed after it wrote the checkpoint and before it trimmed the log.
+        """
         if self.index:
             self._trim(self.index)
 
@@ -358,7 +399,10 @@ class Checkpointing:
         self._log.trim_to(self._hold(keep_from))
 
     def _hold(self, keep_from: int) -> int:
-        """Return ``keep_from``, lowered for the peers that are catching up and whose entries fit into the limit."""
+        """Return the index from which to keep the log: ``keep_from``, or a lower one that a lagging peer needs.
+
+        Entries are kept for a peer that is catching up only if they fit into the limits on size and memory.
+        """
         self._held_bytes = self.catch_up_bytes = 0
         options = self._options
         for index in [] if self._was_short else sorted(self.catch_up.needed_indexes):
@@ -460,7 +504,10 @@ class State(Generic[M]):
         return results
 
     def after_commit(self, applied_index: int, *, short_of_room: bool) -> None:
-        """Do one step each of checkpointing, freeing old machines and housekeeping. Call after a turn's commit."""
+        """Do one step of each: writing a checkpoint, freeing replaced state machines, and tidying the current one.
+
+        Call after the disk commit of a turn (a pass of the node's Raft work).
+        """
         if self._has_just_started and self._installed is None:  # Not in the constructor, which runs in a thread.
             self._checkpointing.finish_trim()
         self._has_just_started = False
@@ -483,10 +530,14 @@ class State(Generic[M]):
                 return
 
     def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
-        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint, and
-        the most memory that the next trim may keep for peers that are catching up.
+        """Set the limits on the memory that the log may use.
 
-        While memory ``is_short``, checkpoints are written faster, and one trims the log before a snapshot is loaded.
+        A log that is larger than ``Options.checkpoint_bytes`` causes a checkpoint once it reaches the fraction
+        ``share`` of the state's size. ``catch_up_bytes`` is the maximum memory that the next trim may keep for peers
+        that are catching up.
+
+        ``is_short`` says that memory is short. Checkpoints are then written faster, and a checkpoint trims the log
+        before a snapshot is loaded.
         """
         self._checkpointing.is_short_of_memory = is_short
         self._checkpointing.log_share = share
@@ -498,7 +549,11 @@ class State(Generic[M]):
         return self._checkpointing.catch_up_bytes
 
     def has_large_base(self, applied_index: int) -> bool:
-        """Whether one or two more entries would let a checkpoint free much of the disk."""
+        """Whether the last two applied entries are far larger than the state.
+
+        A checkpoint always keeps its last two entries. So it could free much disk space once one or two more entries
+        follow.
+        """
         return self._checkpointing.has_large_base(applied_index, self.machine.size_bytes)
 
     def make_room(self) -> None:
@@ -577,7 +632,7 @@ class State(Generic[M]):
             self._sender.close_idle(float("inf"))
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
-        """Pull a snapshot from ``leader``, whose log begins after the end of ours."""
+        """Begin to pull a snapshot from ``leader``, whose log begins after the end of this replica's log."""
         self._awaits_snapshot = True
         self._needed_at = now
         self._checkpointing.free_memory()
@@ -588,14 +643,18 @@ class State(Generic[M]):
         self._send_if(sender, self._receiver.chunk(sender, chunk, term, now))
 
     def tick(self, applied_index: int, now: float) -> None:
-        """Let go of the files and entries that no peer needs any more."""
+        """Release the snapshot files and log entries that no peer needs any more."""
         if self._awaits_snapshot and now - self._needed_at > self._snapshot_idle_s:
             self._drop_overtaken_snapshot(applied_index)
         self._sender.close_idle(now)
         self._checkpointing.release_held()
 
     def _drop_overtaken_snapshot(self, applied_index: int) -> None:
-        """Free a snapshot that appends have overtaken. While notices come, it is kept, since it answers the next."""
+        """Free a received snapshot if this replica has meanwhile applied the log up to the snapshot's index.
+
+        The caller waits until the leader has stopped saying that a snapshot is needed, because the stored snapshot
+        could satisfy the next such notice.
+        """
         machine = self._receiver.drop_up_to(applied_index)
         if machine is not None:
             self._retiring.append(machine.retire())

@@ -11,9 +11,11 @@ from dkv.raft.contracts import GroupId, NodeId
 CAUGHT_UP_CONTACT_S: Final = 1.0
 CAUGHT_UP_LAG_ENTRIES: Final = 256
 CAUGHT_UP_LAG_S: Final = 0.5
-"""A voter counts as caught up if it has replied within ``CAUGHT_UP_CONTACT_S``, is at most ``CAUGHT_UP_LAG_ENTRIES``
-behind the commit index, and its link carries their bytes within ``CAUGHT_UP_LAG_S``. It then gets the rest before a
-transfer of leadership times out.
+"""The limits within which a voter counts as caught up with the leader.
+
+The voter must have replied within ``CAUGHT_UP_CONTACT_S``, and be at most ``CAUGHT_UP_LAG_ENTRIES`` behind the commit
+index. Its link must be able to carry the missing entries within ``CAUGHT_UP_LAG_S``. Such a voter receives these
+entries before a transfer of leadership times out.
 """
 
 
@@ -29,10 +31,11 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PeerProgress:
-    """The leader's view of a peer.
+    """The leader's view of a peer's replication progress.
 
-    ``last_contact_s`` is the time since the peer's last reply, or since the election if it ``has_answered`` nothing.
-    ``lag_bytes`` is the size of the log's committed entries that it lacks, and ``lag_s`` their time on its link.
+    ``last_contact_s`` is the time since the peer's last reply, or since the election if ``has_answered`` is false.
+    ``lag_bytes`` is the size of the committed entries in the leader's log that the peer lacks. ``lag_s`` is the time
+    needed to send these entries over the peer's link.
     """
 
     match_index: int
@@ -59,9 +62,10 @@ class PeerBacklog:
 
 
 class OverdueWrite(NamedTuple):
-    """A write in flight. It ``is_abandoned`` once it has timed out.
+    """A write that was proposed and is still unfinished. ``is_abandoned`` is true once it has timed out.
 
-    ``id`` is its idempotency id, which its retries share, or "" if it has none. ``key`` is its first key.
+    ``id`` is the write's idempotency id, which all its retries share, or "" if it has none. ``key`` is the first key
+    that it writes.
     """
 
     proposed_at: float
@@ -73,12 +77,15 @@ class OverdueWrite(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CatchUpCounts:
-    """How often an open replica has taken the paths of a catch-up, which a healthy cluster seldom needs."""
+    """Counts of the events that occur when a replica catches up, since this replica was opened.
+
+    These events are rare in a healthy cluster.
+    """
 
     short_appends: int
     """Accepted appends whose entries ended before the leader's commit index."""
     full_windows: int
-    """Times that sending to a follower had to wait for its window."""
+    """How often sending to a follower had to wait because the follower's flow-control window was full."""
     retried_snapshots: int
     """Snapshots that stopped arriving partway, and were asked for again."""
 
@@ -114,10 +121,10 @@ class ReplicaStatus:
     is_receiving: bool = False
     """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
     snapshot_progress_bytes: tuple[int, int] = (0, 0)
-    """How much of that snapshot has arrived, and its size, while that is known."""
+    """The bytes received so far and the total size of the incoming snapshot, or (0, 0) if these are unknown."""
     catch_up: CatchUpCounts = CatchUpCounts(0, 0, 0)
     stragglers: tuple[NodeId, ...] = ()
-    """At a leader, the peers that answer and have long been behind."""
+    """The peers that reply but have lagged behind the log for a long time. Only a leader fills this in."""
 
     @property
     def caught_up(self) -> tuple[NodeId, ...]:

@@ -1,6 +1,7 @@
-"""Tells a leader which followers answer, and yet stay behind. Does no I/O.
+"""Lets a leader detect followers that reply but keep lagging behind the log. Does no I/O.
 
-A follower cannot tell that itself: on a congested link it applies each commit index as soon as it hears of it.
+A follower cannot detect that itself: on a congested link it receives the commit index late, and applies the entries up
+to that index at once.
 """
 
 from __future__ import annotations
@@ -12,19 +13,27 @@ from dkv.raft.contracts import NodeId
 from dkv.raft.status import PeerProgress
 
 PERIOD_S: Final = 3.0
-"""The followers are looked at this often. One is *behind* if it lacks what was committed at the look before."""
+"""The interval between checks of the followers' progress.
+
+A follower is *behind* if it lacks entries that were already committed at the previous check.
+"""
 
 SILENT_S: Final = 20.0
-"""A follower with neither a link nor a reply in this time is down, and not behind. Either alone proves nothing: one
-append may take minutes on a slow link, and a link whose queue overflows is closed for a moment.
+"""A follower that has had neither a connection nor a reply for this long counts as down, not as lagging.
+
+One of the two conditions alone proves nothing: an append may take minutes on a slow link, and a link whose queue
+overflows is closed for a moment.
 """
 
 BEHIND_S_MIN: Final = 60.0
-"""A *straggler* has been behind for this long, which is the time for a snapshot of a full node of 1 GiB."""
+"""A follower that has lagged for this long is a *straggler*.
+
+This is the time needed to transfer a snapshot of a full node of 1 GiB.
+"""
 
 
 class Stragglers:
-    """The followers of one replica. Call ``observe`` whenever the time ``due`` has come."""
+    """Tracks which followers of one leader keep lagging. Call ``observe`` whenever the time ``due`` has come."""
 
     def __init__(self) -> None:
         self.due = 0.0

@@ -15,9 +15,11 @@ BACKGROUND_THREADS: Final = 2
 
 
 class Threads:
-    """Threads for the groups' background work, and one for commits, which therefore never wait behind that work.
+    """The threads for the groups' background work, and a separate thread for commits to disk.
 
-    ``in_next_turn`` has a callback run in the host's next turn. ``on_fatal`` gets an error that is no ``Exception``.
+    With their own thread, commits never wait behind background work. ``in_next_turn`` schedules a callback for the
+    host's next turn (a pass of the node's Raft work). ``on_fatal`` receives any raised error that is not an
+    ``Exception``.
     """
 
     def __init__(
@@ -31,7 +33,7 @@ class Threads:
         self._unfinished: dict[GroupId, int] = {}
 
     def has_work(self, group: GroupId) -> bool:
-        """Whether a job of this group runs, or its outcome waits for a turn."""
+        """Whether a background job of this group is running, or has finished and its callback has not run yet."""
         return bool(self._unfinished.get(group))
 
     def run(self, work: Callable[[], object], done: Callable[[Any], None], group: GroupId) -> None:

@@ -1,13 +1,13 @@
 """Lets a busy leader leave its slower followers out of most rounds of appends or read probes.
 
-A commit or a read needs only a majority, and a round costs each follower far more than the commands in it. So a leader
-that sends rounds in quick succession sends only to the followers that answered the last rounds first, and to all
-followers once every ``Options.spare_s``. Paxos calls that being thrifty. To the followers that are left out it looks
-like a link with that delay, so safety does not depend on this file.
+A commit or a read needs only a majority, and handling a round costs each follower far more than the commands in the
+round. So a leader that sends rounds in quick succession sends them only to the followers that answered the last rounds
+first. It sends to all followers once every ``Options.spare_s``. Paxos calls that being thrifty. To a follower that is
+left out, this looks like a link with a delay of ``spare_s``, so safety does not depend on this file.
 
-Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``, which is soon once no round
-reaches its majority any more. So a follower that stalls delays one round, and the follower that answers instead takes
-its place; and all followers have caught up soon after the last write.
+Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``. That time comes soon once
+rounds stop reaching a majority. So a follower that stalls delays only one round, and is replaced by the follower that
+answers instead. Also, all followers catch up soon after the last write.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FULL_ROUND_SHARE: Final = 0.75
 extra round just for the followers that were left out.
 """
 STALL_SHARE: Final = 0.25
-"""All followers are addressed when no round has reached its majority for this fraction of ``spare_s``."""
+"""The leader sends to all followers if no round has reached a majority for this fraction of ``spare_s``."""
 
 
 class ThriftyQuorum:
@@ -70,7 +70,9 @@ class ThriftyQuorum:
             self.due = min(self.due, self._due_after(now))
 
     def reached_majority(self, now: float) -> None:
-        """Note that a round has its majority, so that the followers that were left out can wait longer."""
+        """Record that a majority has answered a round. This postpones the message to the followers that were
+        left out.
+        """
         if self.has_left_out:
             self.due = self._due_after(now)
 
@@ -78,7 +80,7 @@ class ThriftyQuorum:
         return min(now + self._spare_s * STALL_SHARE, self._everybody_at + self._spare_s)
 
     def answered(self, node: NodeId) -> None:
-        """Rank ``node`` first, because it answered before the round had its majority."""
+        """Rank ``node`` as the fastest follower, because it answered before the round had reached a majority."""
         if not self._quickest or self._quickest[0] != node:
             self.lost(node)
             self._quickest.insert(0, node)

@@ -1,4 +1,4 @@
-"""The one timer by which the ``Host`` gets a turn when nothing arrives."""
+"""The timer that starts a turn of the ``Host`` (a pass of its Raft work) when no message or request arrives."""
 
 from __future__ import annotations
 
@@ -13,15 +13,18 @@ STEP_S: Final = 0.001
 due time.
 """
 EARLY_S: Final = 0.05
-"""A timer that would fire too early by less than this is kept, which costs a busy node less than setting it after every
-turn. An idle follower sets its timer anew at each heartbeat, and so is not woken in between.
+"""The timer is not rescheduled if it would fire at most this long before the new due time.
+
+On a busy node, an early wake-up costs less than rescheduling after every turn (a pass of the node's Raft work). An idle
+follower does reschedule its timer at each heartbeat, so it is not woken between heartbeats.
 """
 
 
 class TurnTimer:
-    """Calls ``fire(due)`` at the time ``due`` of the node's clock, which may be up to ``EARLY_S`` too early.
+    """A timer that calls ``fire(due)`` at the time ``due`` of the node's clock, or up to ``EARLY_S`` earlier.
 
-    A ``due`` in the past is reported as the time at which it was set, so that the caller can tell the loop's lag.
+    If ``due`` is already in the past when it is set, ``fire`` receives the time of setting instead. So the caller can
+    measure the event loop's lag.
     """
 
     def __init__(self, clock: Clock, fire: Callable[[float], None]) -> None:

@@ -16,13 +16,16 @@ from dkv.raft.contracts import Ticket
 from dkv.runtime.clock import NEVER, Clock
 
 SWEEP_S = 0.02
-"""The shortest interval between sweeps, and so how late a timeout may be noticed. It is far below any deadline that a
-person sets.
+"""The shortest interval between two checks of all deadlines, and so how late a timeout may be noticed.
+
+It is far below any deadline that a person sets.
 """
 SWEEP_S_MAX: Final = 0.25
 FEW_WAITERS: Final = 256
-"""A few waiters are swept only when a deadline is due, or after ``SWEEP_S_MAX``. At a
-moderate rate a node would otherwise wake for every second request once more. Many are swept soon, to free them.
+"""With fewer waiters than this, the deadlines are checked only when one is due, or after ``SWEEP_S_MAX``.
+
+Otherwise a node under moderate load would wake up one extra time for every second request. With more waiters the check
+runs soon, to free the finished ones.
 """
 
 
@@ -52,8 +55,10 @@ class Waiter:
             self._end().fail(error)
 
     def _end(self) -> Ticket:
-        """Mark the waiter done and return its ticket. The waiter drops its reference, because otherwise hundreds of
-        finished tickets would stay alive until the next sweep and fill the CPU's cache.
+        """Mark the waiter done and return its ticket.
+
+        The waiter drops its reference to the ticket. Otherwise hundreds of finished tickets would stay alive until the
+        next check of the deadlines, and fill the CPU's cache.
         """
         ticket = self._ticket
         self._ticket = None
@@ -127,7 +132,7 @@ class Waiters:
                 waiter.done = True
 
     def clock_changed(self) -> None:
-        """Sweep soon, because the clock has jumped or changed its rate."""
+        """Check all deadlines soon, because the clock has jumped or changed its speed."""
         self._sweep_at = NEVER
         self._sweep_by(-NEVER)
 

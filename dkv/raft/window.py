@@ -3,9 +3,10 @@
 Invariant: entries are sent only while fewer than ``bytes_max`` are in flight, and only an acknowledgement lowers that
 count. An entry cannot be split, so the last append may overshoot the limit.
 
-Bytes in flight are first on the link, and then wait for the follower's disk. A catch-up keeps few on the link, where
-they delay other traffic. A slow disk needs many, because one flush takes all that have arrived. So the two are counted
-apart, by *receipts* (``messages.Receipt``). This module does no I/O.
+Bytes in flight first travel on the link, and then wait for the follower's disk. During a catch-up, few bytes should be
+on the link, where they delay other traffic. A slow disk needs many waiting bytes, because one flush writes all that
+have arrived. So the two amounts are counted separately. The follower reports the arrival of bytes with *receipts*
+(``messages.Receipt``). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dkv.raft.link_rate import LinkRate
 
 
 class _Append:
-    """An append in flight, which was sent behind ``ahead_bytes`` of others on the link."""
+    """An unacknowledged append. ``ahead_bytes`` of earlier appends were still on the link when it was sent."""
 
     __slots__ = ("ahead_bytes", "last_index", "sent_at", "size_bytes")
 
@@ -45,9 +46,10 @@ class Window:
         return self.in_flight_bytes >= self._bytes_max or self.fills_link(commit_index)
 
     def fills_link(self, commit_index: int) -> bool:
-        """Whether a follower that lacks committed entries has all that its link's rate allows.
+        """Whether the follower lacks committed entries, and has as many bytes on its link as the link's speed allows.
 
-        The other followers are the majority that writes wait for, and get the whole window.
+        This limit does not apply to followers that are up to date. They may use the whole window, because they form the
+        majority that writes wait for.
         """
         is_catching_up = self._acknowledged_index < commit_index
         return is_catching_up and self._on_link_bytes + self._refused_bytes >= self.rate.limit_bytes
@@ -65,10 +67,10 @@ class Window:
         self.in_flight_bytes += size_bytes
 
     def refused(self) -> None:
-        """Note that the appends in flight will not be acknowledged.
+        """Record that the follower refused an append, so the appends in flight will not be acknowledged.
 
-        They still occupy the link, so they count until the follower accepts a later message. Each of them causes a
-        refusal of its own, and each refusal would otherwise send another window.
+        These appends still occupy the link, so they count as in flight until the follower accepts a later message. Each
+        of them causes a refusal of its own, and otherwise each refusal would make the leader send another full window.
         """
         self._refused_bytes = self.in_flight_bytes
         self._appends.clear()
@@ -76,7 +78,10 @@ class Window:
         self._on_link_bytes = 0
 
     def received(self, index: int, now: float) -> None:
-        """Note that the appends up to ``index`` have left the link, and measure it by the last of them."""
+        """Record that the appends up to ``index`` have reached the follower.
+
+        The last of these appends is used to measure the link's speed.
+        """
         last: _Append | None = None
         while self._on_link and self._on_link[0].last_index <= index:
             last = self._on_link.popleft()

@@ -16,7 +16,11 @@ log = logging.getLogger(__name__)
 
 
 class BackgroundFile:
-    """Of several changes during one write, only the last is written. A failed write is only logged."""
+    """A small file that is replaced in a background thread.
+
+    If the content changes several times during one write, only the last version is written next. A failed write is
+    logged, and not raised.
+    """
 
     def __init__(self, path: Path, background: Background, *, files: Files = OS_FILES) -> None:
         self._path = path

@@ -39,7 +39,10 @@ _FLAWS: Final = {
     48: _OUTSIDE_CONSTRAINTS,
     79: _NO_AUTHORITY,
 }
-"""Explanations by OpenSSL's verification code. These and the numbers above are its ``X509_V_ERR_*`` values."""
+"""The explanation for each of OpenSSL's certificate verification codes.
+
+The keys, like the numeric constants above, are OpenSSL's ``X509_V_ERR_*`` values.
+"""
 
 _NO_TLS: Final = "the other side speaks no TLS"
 _REASONS: Final = {
@@ -104,7 +107,10 @@ def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 class Unfit(StartupError):
-    """The files can be read, but other nodes would refuse the certificate. ``why`` is the reason alone."""
+    """The TLS files are readable, but other nodes would refuse the certificate.
+
+    ``why`` is the reason without the rest of the message.
+    """
 
     def __init__(self, cert: Path, why: str) -> None:
         super().__init__(f"--tls-cert {cert}: {why}.")
@@ -143,11 +149,14 @@ class Certificates:
         self.files = (cert, key, ca)
         self.plain_peers = plain_peers
         self.problem = ""
-        """Why the files on disk cannot be used, or "" if they are in use."""
+        """Why the TLS files on disk cannot be used, or "" if they are in use."""
         self.refusals = 0
         """The number of failed handshakes."""
         self.lost_host = ""
-        """``host``, if an earlier certificate was valid for it and this one is not. Behind a proxy, none need be."""
+        """The advertised ``host`` if an earlier certificate was valid for it and the current one is not, or else "".
+
+        A host that no certificate was ever valid for is not reported, because that is normal behind a proxy.
+        """
         self._node = node
         self._host = host
         self._has_had_host = False
@@ -174,7 +183,11 @@ class Certificates:
         self.lifetime_s = first.ends_s - first.begins_s
 
     def _has_host(self, serving: ssl.SSLContext) -> bool:
-        """Verify as a client does, so that wildcards and IP addresses count by the same rules."""
+        """Whether the certificate in ``serving`` is valid for the node's advertised host.
+
+        The check is a handshake as a client would make it, so that wildcards and IP addresses follow the clients'
+        rules.
+        """
         if not self._host:
             return False
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)

@@ -29,5 +29,5 @@ class MonotonicClock:
 
 
 def thread_ran_s() -> float:
-    """Return the processor time that the calling thread has used so far."""
+    """Return the CPU time that the calling thread has used so far."""
     return time.thread_time()

@@ -1,4 +1,4 @@
-"""What the command lines of ``dkv`` and ``dkv-harness`` share: options for a time and for the output, and help."""
+"""Shared parts of the ``dkv`` and ``dkv-harness`` command lines: duration and output options, and the help."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ output_option = click.option(
     callback=lambda context, parameter, name: "text" if name == "table" else name,
     help="Text for people (the default, also called table), or JSON for programs.",
 )
-"""Its value is "text", "json", or None if the option was not given."""
+"""The ``--output`` option. Its value is "text", "json", or None if the option was not given."""
 
 
 class Time(click.types.FloatParamType):
-    """A time within a range, written with a unit or as a number of seconds. Its value is in seconds."""
+    """A command-line duration within a range, written with a unit or as a number of seconds. Parsed to seconds."""
 
     name = "time"
 
@@ -46,10 +46,11 @@ class Time(click.types.FloatParamType):
 
 
 class CommandsByTask(click.Group):
-    """A group whose help lists its commands by task, each with the whole first sentence of its own help.
+    """A command group whose help lists the commands by task, each with the whole first sentence of its own help.
 
-    ``tasks`` maps a heading to the names of its commands, divided by blanks, the commonest first. A command's second
-    name is left out there. Without ``tasks``, the commands are listed in the order in which they were added.
+    ``tasks`` maps a heading to the names of its commands, separated by spaces, the most common command first. Aliases
+    of commands are left out of ``tasks``. Without ``tasks``, the commands are listed in the order in which they were
+    added.
     """
 
     def __init__(self, *arguments: Any, tasks: Mapping[str, str] | None = None, **more: Any) -> None:

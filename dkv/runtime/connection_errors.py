@@ -1,11 +1,11 @@
-"""What a node does with an exception that no code expects while it serves a connection: it ends that connection.
+"""Handles an unexpected exception that occurs while a node serves a connection, by closing that connection.
 
-Code that works for one connection passes such an exception to ``end_connection``, which tells the event loop's
-exception handler. The node's handler (``dkv.node.unhandled``) counts and logs it. A hang-up or a malformed request is
-expected, and is not counted.
+Code that works for one connection passes such an exception to ``end_connection``, which reports it to the event loop's
+exception handler. The node's handler (``dkv.node.unhandled``) counts and logs it. A disconnect or a malformed request
+is expected, and is not counted.
 
-Invariant: a broken invariant of Raft, pysyncobj, the log or the state ends the process, also beneath a request. The
-traceback shows whose assertion has failed.
+Invariant: a failed assertion in Raft, pysyncobj, the log or the state ends the process, even if it occurs while a
+request is handled. The traceback shows which package the assertion belongs to.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ MESSAGE: Final = "a connection was closed because of an error"
 
 _OURS: Final = ("dkv.", "pysyncobj.")
 _WITHOUT_DATA: Final = ("dkv.api.", "dkv.net.", "dkv.gossip.", "dkv.faults.", "dkv.protocol.", "dkv.runtime.")
-"""The packages that hold nothing of the log or the state. An assertion of any other, also of a new one, is fatal."""
+"""The packages that hold no part of the log or the state, so that their failed assertions are not fatal.
+
+A failed assertion in any other package, including one that is added later, ends the process.
+"""
 
 
 def modules_of(error: BaseException) -> list[str]:
@@ -33,7 +36,7 @@ def modules_of(error: BaseException) -> list[str]:
 
 
 def is_broken_invariant(error: BaseException) -> bool:
-    """Whether an error that was caught at a connection leaves the node's data in doubt, so that the node must end."""
+    """Whether an error caught while serving a connection may have corrupted the node's data, so the node must stop."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_broken_invariant, error.exceptions))
     if isinstance(error, AssertionError):
@@ -52,7 +55,10 @@ def end_connection(transport: asyncio.WriteTransport | None, error: BaseExceptio
 
 @contextmanager
 def contained(transport: asyncio.WriteTransport | None) -> Iterator[None]:
-    """Pass any error of the block to ``end_connection``. Code that runs for each request uses the cheaper ``try``."""
+    """Pass any exception from the ``with`` block to ``end_connection``.
+
+    Code that runs for each request uses a plain ``try`` instead, which is cheaper.
+    """
     try:
         yield
     except Exception as error:
@@ -60,9 +66,9 @@ def contained(transport: asyncio.WriteTransport | None) -> Iterator[None]:
 
 
 class ConnectionErrors:
-    """Counts a node's unexpected errors of connections, and logs them at a bounded rate.
+    """Counts the unexpected errors on a node's connections, and logs them at a limited rate.
 
-    The rate is their own, so that a flood of other lines cannot hide the first one.
+    These errors have a rate limit of their own, so that a flood of other log lines cannot hide the first error.
     """
 
     def __init__(self) -> None:

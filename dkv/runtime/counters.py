@@ -63,7 +63,7 @@ class RouteMeter:
 
 
 class QueueMeter:
-    """The figures of the queues in which large requests wait. ``overloaded_until`` is a time on the node's clock."""
+    """The metrics of the queues in which large requests wait. ``overloaded_until`` is a time on the node's clock."""
 
     def __init__(self) -> None:
         self.waiting = self.refused = 0

@@ -1,4 +1,4 @@
-"""Runs a blocking request beside the thread that watches over it."""
+"""Runs a blocking request in a daemon thread, while the calling thread monitors it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ T = TypeVar("T")
 
 
 def in_thread(request: Callable[[], T]) -> Future[T]:
-    """Make a request in a daemon thread, so that Ctrl-C exits at once. For its name see ``tls_threads``."""
+    """Run ``request`` in a daemon thread, so that Ctrl-C exits at once. Return a future of its result.
+
+    The module ``tls_threads`` explains the thread's name.
+    """
     future: Future[T] = Future()
 
     def run() -> None:

@@ -28,7 +28,7 @@ Kind = Literal["counter", "gauge", "histogram", "info"]
 Labels = tuple[str, ...]
 
 TEMPLATES_MAX: Final = 512
-"""Enough for a node's hundred metrics, in the formats of several scrapers."""
+"""The maximum number of cached templates: enough for a node's hundred metrics in several scrapers' formats."""
 _SUFFIXES: Final = {"counter": ("_total",), "gauge": (), "histogram": ("_bucket", "_count", "_sum"), "info": ("_info",)}
 
 

@@ -22,7 +22,7 @@ WRITEBACK_BYTES = 1024 * 1024
 NAME_CHECK_INTERVAL_S = 0.02
 """How often log commits check that their open files have not been renamed, deleted or replaced.
 
-A check in every commit would cost a single client a tenth of its sets per second. A late check is safe: commits write
+A check in every commit would reduce a single client's write throughput by a tenth. A late check is safe: commits write
 through descriptors, so they never reach a file that has taken over the name. The outcome is the same as if the name had
 changed up to ``NAME_CHECK_INTERVAL_S`` later.
 """
@@ -134,7 +134,10 @@ def make_directory(files: Files, directory: Path) -> None:
 
 
 def write_all(fd: int, data: bytes) -> None:
-    """Write all of ``data``, repeating after short writes: a nearly full disk takes a part, and then fails."""
+    """Write all of ``data``, continuing after short writes.
+
+    A nearly full disk accepts a part of the data, and fails only at the next write.
+    """
     rest = memoryview(data)
     while rest:
         rest = rest[os.write(fd, rest) :]

@@ -49,7 +49,7 @@ def read_text(path: Path) -> str:
 
 
 def scheduled_s() -> tuple[float, float]:
-    """Return the seconds that this thread has run, and those it has waited for a processor; zeros if unknown."""
+    """Return the seconds that this thread has run, and the seconds that it has waited for a CPU. Zeros if unknown."""
     ran_ns, waited_ns, *_ = read_text(Path("/proc/thread-self/schedstat")).split() or ("0", "0")
     return int(ran_ns) / 1e9, int(waited_ns) / 1e9
 
@@ -112,7 +112,7 @@ _TCP_INFO_BYTES: Final = struct.Struct("=120xQQ")
 
 
 def transferred_bytes(sock: Any) -> int:
-    """Return how many bytes have crossed the network in both directions, or 0 if the system does not tell."""
+    """Return the bytes that a TCP socket has transferred in both directions, or 0 if the system does not report it."""
     if hasattr(socket, "TCP_INFO"):
         with suppress(OSError, struct.error):
             info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES.size)
@@ -130,7 +130,10 @@ def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
 
 
 def limit_unsent(sock: Any, size_bytes: int) -> None:
-    """Have the kernel take no more data while so much is unsent. Unlike a small buffer, this slows no long link."""
+    """Make the kernel accept no more data on ``sock`` while ``size_bytes`` are still unsent.
+
+    Unlike a small send buffer, this limit does not slow down a link with a long round trip.
+    """
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         with suppress(OSError):  # The connection was reset, which the next write will show.
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
@@ -165,7 +168,7 @@ def create_timer() -> int:
 
 
 def set_timer(descriptor: int, due: float, period_ns: int = 0) -> None:
-    """Make a timerfd unreadable until the ``time.monotonic()`` of ``due``, which may be infinite.
+    """Set a timerfd to expire (become readable) at the ``time.monotonic()`` value ``due``, which may be infinite.
 
     With ``period_ns``, it expires at that interval from then on.
     """
@@ -188,17 +191,17 @@ def resident_bytes() -> int:
 
 
 def use_one_heap() -> None:
-    """Have all threads allocate from one heap of glibc. Call before a thread starts.
+    """Make all threads allocate from a single glibc heap. Call before any thread starts.
 
-    Otherwise a thread that loads a snapshot cannot use the memory that the state before the present one has freed.
-    Threads seldom compete for the heap, since they allocate under the interpreter's lock.
+    Otherwise a thread that loads a snapshot cannot reuse the memory that an earlier, replaced state has freed. Threads
+    seldom compete for the heap, since they allocate under the interpreter's lock.
     """
     with suppress(OSError, ImportError):
         call_libc("mallopt", _M_ARENA_MAX, 1)
 
 
 def return_freed_memory() -> None:
-    """Give the free pages of glibc's heap back to the system. Other C libraries do that unasked."""
+    """Give the free pages of glibc's heap back to the system. Other C libraries do that automatically."""
     with suppress(OSError, ImportError):
         call_libc("malloc_trim", 0)
 
@@ -261,5 +264,5 @@ def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
 
 
 def restore_inet_ntop() -> None:
-    """Undo a mistake of importing pysyncobj, which replaces ``socket.inet_ntop`` by a function for Windows only."""
+    """Restore ``socket.inet_ntop``. Importing pysyncobj wrongly replaces it with a function that needs Windows."""
     socket.inet_ntop = _socket.inet_ntop

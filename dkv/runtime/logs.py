@@ -1,8 +1,8 @@
 """The node's log: one JSON object per line, written by a dedicated thread.
 
 The event loop only puts records into a bounded queue. If the queue is full, as with a pipe that is not read, lines are
-dropped and counted, and the next line has the field ``dropped``. A blocked log must never block the loop: in
-etcd-io/etcd#22214, reads hung while the health check passed.
+dropped and counted, and the next line has the field ``dropped``. A blocked log must never block the event loop. That
+happened to etcd (etcd-io/etcd#22214), whose reads hung while its health check passed.
 """
 
 from __future__ import annotations
@@ -28,15 +28,18 @@ STOP_S: Final = 2.0
 
 REMIND_S: Final = 60.0
 REMIND_S_MAX: Final = 3600.0
-"""The first and the longest interval between log lines about the same lasting condition. The interval doubles."""
+"""The interval between log lines about the same lasting condition starts at ``REMIND_S``, and doubles up to this."""
 
 REMINDERS_MAX: Final = 256
-"""How many conditions ``Reminders`` tracks before it forgets the oldest. Outside traffic can cause any number."""
+"""How many conditions ``Reminders`` tracks before it forgets the oldest.
+
+The limit is needed because traffic from outside can cause any number of distinct conditions.
+"""
 
 LINES_PER_SECOND: Final = 10
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "dropped", "taskName"}
-"""The attributes of every log record. Any other came from ``extra``, and becomes a field."""
+"""The attributes that every log record has. Any other attribute came from ``extra``, and becomes a JSON field."""
 
 _FORMATTER: Final = logging.Formatter()
 
@@ -72,7 +75,7 @@ class Complaints:
         self._suppressed = 0
 
     def note(self, now: float, level: int, event: str, error: BaseException | None = None, **fields: object) -> None:
-        """Log a line with these ``fields`` and the traceback of ``error``, unless this second has had enough lines."""
+        """Log a line with ``fields`` and the traceback of ``error``, unless this second's limit of lines is reached."""
         if int(now) != self._second:
             self._second = int(now)
             self._written = 0

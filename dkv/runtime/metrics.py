@@ -23,7 +23,7 @@ from dkv.runtime.exposition import Family, Kind
 
 
 class GossipFigures(Protocol):
-    """The gossip agent's figures, with the fields that ``_GOSSIP_GAUGES`` and ``_GOSSIP_COUNTERS`` name."""
+    """The gossip agent's metric values, with the fields that ``_GOSSIP_GAUGES`` and ``_GOSSIP_COUNTERS`` name."""
 
     @property
     def members(self) -> Mapping[Any, int]: ...
@@ -70,12 +70,15 @@ class Figures(msgspec.Struct, frozen=True):
     log_entries: int = 0
     keys: int = 0
     peer_match_index: Mapping[str, int] = msgspec.field(default_factory=dict)
-    """The match index by peer name. Only a leader has any."""
+    """The match index of each peer, by the peer's name. Empty unless this node is the leader."""
     peer_link_down: Mapping[str, bool] = msgspec.field(default_factory=dict)
     gossip: GossipFigures | None = None
     """None until the node's gossip agent runs."""
     voters: int | None = None
-    """This and the other optional fields are None while the node does not know them, as a 0 would trigger alerts."""
+    """The number of voters, or None while the node does not know it.
+
+    The other optional fields are also None while they are unknown, because a 0 would trigger alerts.
+    """
     voters_reachable: int | None = None
     disk_free_bytes: int | None = None
     disk_reserve_bytes: int | None = None
@@ -88,7 +91,7 @@ class Figures(msgspec.Struct, frozen=True):
     troubles: Mapping[str, bool] = msgspec.field(default_factory=dict)
     """Whether each trouble (health problem, see ``dkv.node.health``) is present, by its code."""
     slow: Mapping[str, bool] = msgspec.field(default_factory=dict)
-    """Whether the node is much slower than its peers, by cause."""
+    """For each possible cause of slowness, whether it makes this node much slower than its peers."""
     slow_leader_transfers: int | None = None
     groups: Sequence[GroupFigures] = ()
     is_settled: bool | None = None
@@ -167,7 +170,10 @@ _LABELLED_GAUGES: Final = (
     ("dkv_server_slow", "1 while this node is much slower than a peer.", "cause", "slow"),
     ("dkv_server_memory_bytes", "Estimated memory of all groups.", "part", "memory_parts_bytes"),
 )
-"""Each row has the label before the attribute, which maps the label's values to numbers."""
+"""The gauges that have a label. Each row is the metric's name, its help, the label's name and an attribute.
+
+The attribute holds a mapping from the label's values to numbers.
+"""
 
 _GROUP_GAUGES: Final = (
     ("dkv_group_slots", "Slots that the table gives the group, of 256.", "slots"),
@@ -233,7 +239,7 @@ class Metrics:
         self.refused_connections = 0
         """The number of refused client connections. The code that refuses one increments it."""
         self.refusing_until = float("-inf")
-        """Until this time on the node's clock, the last refused connection is a trouble."""
+        """The time on the node's clock until which the last refused client connection counts as a health problem."""
         self.connection_errors = ConnectionErrors()
         self.queue = QueueMeter()
         self.anonymous_requests = 0
@@ -268,18 +274,22 @@ class Metrics:
         self._watchers = source
 
     def watch(self, source: Callable[[], Figures]) -> None:
-        """Set the function that gives the node's figures, at each scrape."""
+        """Set the function that each scrape calls to get the node's current metric values."""
         self._figures = source
 
     def expose(self, accept: str, names: Collection[str] = ()) -> tuple[bytes, str]:
         """Return the body and content type of a scrape, in the format that the ``Accept`` header asks for.
 
-        With ``names``, it has only the metrics that have one of these names, or a sample of such a name.
+        If ``names`` is given, a metric is included only if its name, or the name of one of its samples, is in
+        ``names``.
         """
         return exposition.encode(_named(self._families(), names) if names else self._families(), accept)
 
     def _families(self) -> Iterator[Family]:
-        """Yield the cheapest first, since a scrape of some names ends when it has found them."""
+        """Yield all metric families, those that are cheapest to compute first.
+
+        A scrape that asks only for certain names stops as soon as it has found them.
+        """
         yield Family("info", "dkv_build", "What runs here.", {self._build: 1}, ("version", "python"))
         yield from self._delay_families()
         yield from self._http_families()

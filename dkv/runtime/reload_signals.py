@@ -1,6 +1,6 @@
-"""The signals by which daemons are told to reload or to reopen their logs. By default each of them ends a process.
+"""Handles the signals that tell daemons to reload or to reopen their logs. By default they end a process.
 
-This module imports next to nothing, so that ``dkv serve`` can call ``ignore`` before its slow imports.
+This module has almost no imports, so that ``dkv serve`` can call ``ignore`` before its slow imports.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ def ignore() -> None:
 
 @contextmanager
 def handled_by(handler: Callable[[str], object]) -> Iterator[None]:
-    """Call ``handler`` with a signal's name during the block, and ignore the signals afterwards.
+    """During the ``with`` block, call ``handler`` with the name of each reload signal. Ignore the signals afterwards.
 
-    The handlers of an event loop will not do: when the loop is closed, the signals would end the process again.
+    The event loop's signal handlers are not used, because the signals would end the process again once the loop is
+    closed.
     """
     for number in SIGNALS:
         signal.signal(number, lambda number, _: handler(signal.Signals(number).name))

@@ -1,7 +1,8 @@
-"""Decides how much a bulk transfer keeps in flight, by how long its requests take. Does no I/O.
+"""Decides how much data a bulk transfer keeps in flight, from the durations of its requests. Does no I/O.
 
-A fixed amount would either waste a fast link, or fill a slow one for so long that heartbeats and requests time out.
-The fastest request shows the latency of the network and the disks. What another takes beyond that is due to its size.
+A fixed amount would either underuse a fast link, or fill a slow link for so long that heartbeats and requests time out.
+The fastest request gives the latency of the network and the disks. Any additional time that another request takes is
+attributed to its size.
 """
 
 from __future__ import annotations
@@ -10,14 +11,18 @@ import math
 from typing import Final
 
 QUEUE_S: Final = 0.3
-"""How much longer than the latency a request may take: half of the shortest election timeout."""
+"""How much longer than the base latency a transfer's request may take: half of the shortest election timeout."""
 
 GROWTH_FACTOR: Final = 2
 """The window grows by at most this factor per round trip, since a link may let a short burst pass at full speed."""
 
 
 class TransferWindow:
-    """``size`` begins at ``size_min``, and stays within the two limits. Its unit is the caller's: bytes or keys."""
+    """The amount that a bulk transfer may have in flight, adapted to the durations of its requests.
+
+    ``size`` begins at ``size_min``, and stays between ``size_min`` and ``size_max``. The caller chooses the unit: bytes
+    or keys.
+    """
 
     def __init__(self, size_min: int, size_max: int) -> None:
         self.size = size_min

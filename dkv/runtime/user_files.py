@@ -1,4 +1,4 @@
-"""Handles two habits of user-supplied paths and files: a leading ``~``, and UTF-16. Used by nodes and clients."""
+"""Helpers for user-supplied files: expands a leading ``~``, and detects UTF-16. Used by nodes and clients."""
 
 from __future__ import annotations
 

@@ -35,8 +35,10 @@ from dkv.sharding.tasks import Bell, outcomes, successes
 POLL_INTERVAL_S = 0.5
 BUSY_POLL_INTERVAL_S = 0.05
 BUSY_S: Final = 3.0
-"""The balancer normally polls the nodes every ``POLL_INTERVAL_S``. For ``BUSY_S`` after a change it polls every
-``BUSY_POLL_INTERVAL_S``, as long as the planner has more to do.
+"""How long after a change the balancer polls the nodes more often.
+
+It normally polls every ``POLL_INTERVAL_S``. During ``BUSY_S`` it polls every ``BUSY_POLL_INTERVAL_S``, as long as the
+planner has more to do.
 """
 REPORT_TIMEOUT_S: Final = 0.5
 """How long the nodes have to send their reports."""
@@ -54,9 +56,9 @@ log = logging.getLogger(__name__)
 
 
 class Balancer:
-    """Balances slots, replicas and leaders, and carries out operators' orders.
+    """Balances slots, replicas and leaders across the nodes, and carries out operators' commands.
 
-    Every node calls ``run``, but only the balancer at home's leader does anything.
+    Every node calls ``run``, but only the balancer at the leader of the home group (group 1) does anything.
     """
 
     def __init__(
@@ -82,7 +84,10 @@ class Balancer:
 
     @property
     def unstable(self) -> Collection[NodeId]:
-        """The nodes that get no leadership back because of recent faults. Only home's leader knows them."""
+        """The nodes to which no leadership is moved back, because they had faults recently.
+
+        Empty unless this node leads the home group (group 1).
+        """
         replica = self._home.replica
         return self._unstable if replica.is_leader and replica.term == self._term else ()
 
@@ -112,8 +117,9 @@ class Balancer:
         )
 
     def _current_tracker(self) -> ReportTracker:
-        """Return the ``ReportTracker`` for the current term. Raises ``NotLeader`` or ``NoLeader`` unless this node
-        leads home.
+        """Return the ``ReportTracker`` for the current term.
+
+        Raises ``NotLeader`` or ``NoLeader`` unless this node leads the home group (group 1).
         """
         term = self._routing.led(self._home.id).replica.term
         if term != self._term:
@@ -123,7 +129,7 @@ class Balancer:
         return self._tracker
 
     async def cluster_report(self) -> ClusterReport:
-        """As home's leader, collect the nodes' reports, and update ``unstable``."""
+        """Collect the nodes' reports, and update ``unstable``. This node must lead the home group (group 1)."""
         reports = await self.reports()
         report = self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
         self._unstable = report.unstable
@@ -147,7 +153,7 @@ class Balancer:
             await self._try_transfer(plan.transfer, now)
 
     async def _try_transfer(self, shift: Shift, now: float) -> None:
-        """If this raises, the next attempt has to wait."""
+        """Transfer a group's leadership. If that fails, the next attempt has to wait for ``TRANSFER_PAUSE_S``."""
         self._transfer_at = now + TRANSFER_PAUSE_S
         await self._transfer_leadership(shift, now + STEP_S)
         self._transfer_at = now
@@ -244,7 +250,7 @@ class Balancer:
             self._slot_orders -= 1
 
     async def evacuate(self, node: NodeId, deadline: float) -> None:
-        """Move all replicas away from ``node``, except home's, and return when that is done."""
+        """Move all of the replicas of ``node`` to other nodes, except that of group 1. Return when that is done."""
 
         def is_empty() -> bool:
             self._current_tracker().drain(node, self._clock.now())

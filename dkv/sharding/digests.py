@@ -1,8 +1,9 @@
 """Periodic comparison of the replicas' digests (hashes of their states), to detect a wrong state.
 
-Checksums prove that files hold what was written, but not that what was written was right. So each node asks the other
-voters of its groups for their digests at recent indexes. A node judges only itself: it reports any difference, and it
-is ``Damaged`` if a majority of a group contradicts it. Nothing is written to the log for this.
+Checksums prove that a file holds the bytes that were written, but not that these bytes were correct. So each node asks
+the other voters of its groups for their digests at recent indexes. A node judges only itself: it reports any
+difference, and it raises ``Damaged`` if a majority of a group contradicts it. The comparison writes nothing to the Raft
+log.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from dkv.sharding.rpc import Request
 from dkv.sharding.tasks import outcomes, successes
 
 ASK_TIMEOUT_S: Final = 2.0
-"""How long the other voters have to answer. One that does not answer is compared the next time."""
+"""How long the other voters have to send their digests. A voter that misses this is compared in the next round."""
 
 DigestsByIndex = Mapping[int, str]
 """Maps a log index to the digest of one replica's state as of that entry."""
@@ -84,7 +85,7 @@ class Comparer:
         routing.rpc.serve(Digests, self._answer)
 
     def dissenters(self) -> dict[GroupId, list[str]]:
-        """For each group, the names of the voters that differed in their last comparison."""
+        """For each group, the names of the voters whose digest differed from this node's in the last comparison."""
         found = {
             group: [name_in(node) for node in local.replica.voters if node in self._dissenting.get(group, ())]
             for group, local in self._routing.local.items()

@@ -14,7 +14,9 @@ never sees the load from before the last move of slots.
 
 
 class Load:
-    """This node's load by slot. ``counts`` has the keys of the current window, and ``rates`` the keys per second of the
+    """This node's load by slot (a hash class of keys).
+
+    ``counts`` has the number of keys accessed in the current measuring window. ``rates`` has the keys per second of the
     last complete window.
     """
 

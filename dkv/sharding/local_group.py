@@ -1,8 +1,8 @@
-"""A group of which this node has a replica, and the queue in which requests wait there for locked keys.
+"""Defines a group of which this node has a replica, and the queue in which requests wait for locked keys.
 
-Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the state decides
-what is allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions could keep a scan, a move
-of slots or a single write waiting for ever.
+Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the replicated
+state decides which requests are allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions
+could keep a scan, a move of slots or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -27,13 +27,16 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 QUEUE_MAX: Final = 1024
-"""The limit for one group's queue: as many requests as a node accepts from its clients."""
+"""The maximum length of one group's queue for locked keys. A node accepts this many requests from its clients."""
 _NOTHING: Final = Ownership()
 
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """One request in a group's queue. ``locks`` says that it will hold its keys for longer than one entry."""
+    """One request in a group's queue for locked keys.
+
+    ``locks`` is true if the request will itself lock its keys, for longer than one log entry.
+    """
 
     key_set: KeySet
     locks: bool
@@ -108,8 +111,9 @@ class LocalGroup:
         return False
 
     def follow(self) -> None:
-        """Wake the waiting requests, or fail them if the leadership was lost. Called after each turn (a pass of the
-        node's Raft work).
+        """Wake the requests that wait for locked keys, or fail them if the leadership was lost.
+
+        Called after each turn (a pass of the node's Raft work).
         """
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:

@@ -60,14 +60,16 @@ POLL_AFTER_DUTY_S: Final = 0.02
 """The reconciler polls every ``POLL_INTERVAL_S``, and also ``POLL_AFTER_DUTY_S`` after a duty has finished."""
 ORPHANED_S: Final = 1.0
 ORPHANED_S_MAX: Final = 5.0
-"""A transaction that has held keys for ``ORPHANED_S`` is ended, unless its coordinator says that it is still working on
-it. After ``ORPHANED_S_MAX``, a request's usual deadline, it is ended anyway. Ending a live transaction by mistake only
-costs a retry.
+"""The time limits for a transaction that holds keys and may have been abandoned by its coordinator.
+
+After ``ORPHANED_S`` the transaction is ended, unless its coordinator says that it is still working on it. After
+``ORPHANED_S_MAX``, a request's usual deadline, it is ended anyway. Ending a live transaction by mistake only costs a
+retry.
 """
 STALE_S: Final = 10.0
 """How long a finished transaction is remembered, unless its coordinator says earlier that it has the results."""
 SETTLED_MAX: Final = 256
-"""The most abandoned transactions that a group ends in one poll, and the most finished ones that it forgets."""
+"""The maximum number of abandoned transactions that a group ends in one poll, and of finished ones it forgets."""
 
 log = logging.getLogger(__name__)
 
@@ -77,9 +79,10 @@ class Report(Request, frozen=True):
 
 
 class HandOver(GroupRequest, frozen=True):
-    """Asks a group's leader to transfer its leadership to ``target``. An operator's transfer ``drains`` the queue.
+    """Asks a group's leader to transfer its leadership to ``target``.
 
-    The name of this class is part of the protocol.
+    ``drains`` is set for a transfer that an operator ordered, which waits for the entries in flight until the deadline,
+    and not only for an election timeout. The name of this class is part of the protocol.
     """
 
     target: NodeId
@@ -97,9 +100,9 @@ class StoredReplicas(Protocol):
 
 
 class Reconciler:
-    """Polls the table and this node's replicas, and starts a task for each duty that is due.
+    """Polls the placement table and this node's replicas, and starts a task for each job that is due.
 
-    ``open_group`` recovers a replica, or founds it as the table says, and adds it to the Raft host.
+    ``open_group`` recovers a replica from disk, or creates it as the table says, and adds it to the Raft host.
     """
 
     def __init__(
@@ -223,7 +226,10 @@ class Reconciler:
         return {local.id: self._group_report(local) for local in led}
 
     def new_replicas(self) -> dict[GroupId, tuple[int, int]]:
-        """Return the progress of the replicas that are being added here, as ``NodeReport`` has it."""
+        """Return the progress of each replica that is being added to this node, for ``NodeReport``.
+
+        The progress is a pair: the last index of the replica's log, and the bytes of a snapshot that it has received.
+        """
         routing = self._routing
         positions = {}
         for group, local in routing.local.items():
@@ -254,13 +260,18 @@ def _ended_epoch(local: LocalGroup) -> int:
 
 
 STEP_S: Final = 5.0
-"""The timeout of one step of a duty. After it the duty starts again."""
+"""The timeout of one step of a leader's task (see ``LeaderDuties``). After a timeout the task starts again."""
 CATCH_UP_COPIES_MAX: Final = 200
-"""A move freezes its slots after this many copies of changed keys, which take some seconds, even if the target has not
-caught up with the writers.
+"""The maximum number of times that a move of slots copies changed keys before it freezes the slots.
+
+This many copies take some seconds. The slots are then frozen even if the target group has not caught up with the
+writers.
 """
 COPY_BYTES_MIN: Final = 8 * 1024
-"""A move's first copy, and its smallest. At 1 Mbit/s it reaches four followers well within an election timeout."""
+"""The size of the first batch of keys that a move of slots copies, and the minimum size of later batches.
+
+At 1 Mbit/s, such a batch reaches four followers well within an election timeout.
+"""
 _CURSOR: Final = CopyProgress | None
 
 

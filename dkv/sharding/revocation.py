@@ -1,8 +1,9 @@
-"""Makes a revoked access token stop working in all groups, although only *home* (group 1) stores tokens.
+"""Makes a revoked access token stop working in all groups, although only the home group (group 1) stores tokens.
 
-A request that changes a token is answered once every member has applied the change, or else after the time that a node
-needs to notice that it is cut off from home. If the cluster has any tokens, a node that is cut off serves no keys until
-it has caught up again. The sharded store checks that before each request.
+A request that changes a token is answered once every member has applied the change. If a member does not confirm that,
+the answer waits for as long as a node needs to notice that it is cut off from the home group. If the cluster has any
+tokens, a node that is cut off serves no keys until it has caught up again. The sharded store checks that before each
+request.
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from dkv.sharding.tasks import Tasks, outcomes, successes
 
 
 class CatchUp(Request, frozen=True):
-    """Asks a node to answer once it has applied everything that home has committed."""
+    """Asks a node to answer once it has applied everything that the home group (group 1) has committed."""
 
 
 class Revocation:
-    """Tracks whether this node's view of the tokens is current.
+    """Tracks whether this node's view of the access tokens is current.
 
-    ``notice_s`` is the longest that a node takes to notice that it has lost home's leader.
+    ``notice_s`` is the maximum time that a node takes to notice that it has lost the leader of the home group (group
+    1).
     """
 
     def __init__(self, routing: Routing, tasks: Tasks, notice_s: float) -> None:
@@ -33,7 +35,7 @@ class Revocation:
         self._tasks = tasks
         self._notice_s = notice_s
         self._gap_s = notice_s / 4
-        """How long the node goes on serving without knowing home's leader. That is longer than most elections take."""
+        """How long the node keeps serving without knowing the leader of group 1. Most elections take less time."""
         self._heard_at = float("-inf")
         self._is_behind = False
         self._system: Mapping[str, Row] = {}
@@ -41,7 +43,10 @@ class Revocation:
         routing.rpc.serve(CatchUp, lambda _, deadline: routing.confirm(deadline))
 
     def follow(self) -> None:
-        """Note whether home's leader is known. Called after each turn."""
+        """Record whether the leader of group 1 is known, and whether any access tokens exist.
+
+        Called after each turn (a pass of the node's Raft work).
+        """
         now = self._routing.clock.now()
         system = self._routing.home.replica.machine.system
         if self._routing.home.store.view().leader is not None:
@@ -73,7 +78,7 @@ class Revocation:
             )
 
     async def spread(self) -> None:
-        """Wait until each member has applied home's latest entries, or must have noticed that it is cut off."""
+        """Wait until each member has applied the latest entries of group 1, or must have noticed that it is cut off."""
         routing = self._routing
         until = routing.clock.now() + self._notice_s + self._gap_s
         members = [each.identity for each in routing.directory.members()]

@@ -33,7 +33,7 @@ PAUSE_S_MAX = 0.05
 LEADER_WAIT_S: Final = 1.5
 """How long a request waits for a group without a leader. This is longer than an election takes."""
 ATTEMPT_S: Final = 1.0
-"""The timeout of one attempt of a request that may be repeated. It covers a lost frame, or a paused node."""
+"""The timeout of one attempt of a request that may be retried. It detects a lost frame or a paused node."""
 
 T = TypeVar("T")
 
@@ -45,7 +45,10 @@ class GroupRequest(Request, frozen=True):
 
     @property
     def may_be_abandoned(self) -> bool:
-        """Whether to give up on a leader that was replaced, because the request's sender can find out the outcome."""
+        """Whether the sender may stop waiting for the answer once the addressed leader has been replaced.
+
+        That is allowed if the sender can find out the request's outcome in another way.
+        """
         return False
 
     @property
@@ -55,7 +58,9 @@ class GroupRequest(Request, frozen=True):
 
     @property
     def is_bulk(self) -> bool:
-        """Whether an attempt goes on beyond ``attempt_s`` while its answer may be crossing a slow link."""
+        """Whether the answer may be large, so that an attempt waits beyond ``attempt_s`` while it crosses a
+        slow link.
+        """
         return False
 
 
@@ -66,7 +71,9 @@ class HasFrozen(GroupRequest, frozen=True):
 
 
 class Mirrored(Protocol):
-    """A copy of a group's history, which this node keeps for watches or waits."""
+    """A copy of a group's history of changes, which this node keeps for watches and for requests that wait
+    for a key.
+    """
 
     group: GroupId
     history: History
@@ -97,7 +104,7 @@ class Routing:
         rpc.serve(HasFrozen, self._has_frozen)
 
     def follow(self) -> None:
-        """Update ``table`` from this node's replica of home."""
+        """Update ``table``, the placement table, from this node's replica of the home group (group 1)."""
         row = self.home.replica.machine.system.get(tables.KEY)
         if row is not None and row.revision != self.table_revision:
             self.table = tables.decode(row.value)
@@ -108,7 +115,7 @@ class Routing:
                 follow()
 
     async def confirm(self, deadline: float) -> None:
-        """Read home linearizably, so that ``table`` is at least as new as this call."""
+        """Read the home group (group 1) linearizably, so that ``table`` has every change made before this call."""
         await self.home.store.read((), Level.LINEARIZABLE, deadline=deadline)
         self.follow()
 
@@ -202,8 +209,8 @@ class Routing:
     ) -> T:
         """Send a request to its group's leader or, with ``nearby``, first to this node's replica.
 
-        The request is retried as long as it certainly had no effect. With ``repeats``, which says that a repetition is
-        harmless, it is also retried when its outcome is unknown.
+        The request is retried as long as it certainly had no effect. ``repeats`` says that it is harmless to execute
+        the request twice. In that case it is also retried when its outcome is unknown.
         """
         group = request.group
         give_up = self._leader_deadline(deadline)

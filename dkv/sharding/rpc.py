@@ -2,12 +2,13 @@
 
 Sharding, watches and backups register their handlers with ``Rpc``.
 
-Invariant: a request is served at most once, even if a link repeats its frame. A process remembers what it has served,
-but a restarted one does not. So each process has a random id, its *life*, and a request names the life that is to serve
-it.
+Invariant: a request is served at most once, even if a link duplicates its frame. A process remembers which requests it
+has served, but forgets them in a restart. So each process has a random incarnation id (``life`` in the code), and a
+request names the incarnation that is to serve it.
 
-A request that is refused before it is sent has the outcome "not applied". Once it is sent, silence means "unknown".
-Requests are identified on the wire by the name of their class, so these classes must not be renamed.
+A request that is refused before it is sent has the outcome "not applied". If it was sent and gets no answer, the
+outcome is "unknown". Requests are identified on the wire by the name of their class, so these classes must not be
+renamed.
 """
 
 from __future__ import annotations
@@ -49,13 +50,18 @@ SERVED_MAX: Final = 8192
 """How many requests of other nodes are served at once: twice what one group accepts."""
 NUMBERS_KEPT: Final = 4096
 LIVES_KEPT: Final = 64
-"""To detect repeated frames, a node remembers the last ``NUMBERS_KEPT`` request numbers of each of ``LIVES_KEPT``
-processes. A request that has been overtaken by ``NUMBERS_KEPT`` later ones is dropped, since it may have been served.
+"""The number of sender processes for which a node remembers request numbers, to detect duplicate frames.
+
+It remembers the last ``NUMBERS_KEPT`` numbers of each. A request that has been overtaken by ``NUMBERS_KEPT`` later ones
+is dropped, since it may have been served already.
 """
 MARGIN_S: Final = 0.05
-"""The serving node times out this much earlier, so that its more exact error arrives before our own timeout."""
+"""The serving node times out this much earlier than the caller, so that its more exact error arrives in time."""
 BULK_S_MAX: Final = 120.0
-"""How long a large answer may take to arrive. At 1 Mbit/s that is enough to wait behind a full window of appends."""
+"""How long a large answer may take to arrive.
+
+At 1 Mbit/s, that is enough time to wait behind a full flow-control window of Raft appends.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +71,10 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hello(Request, frozen=True):
-    """Asks for nothing but the life of the serving process, which every answer carries. Any process may serve it."""
+    """An empty request, sent to learn the serving process's incarnation id (``life``), which every answer carries.
+
+    Any incarnation of the node may serve it.
+    """
 
 
 R = TypeVar("R", bound=Request)
@@ -84,7 +93,10 @@ class _Failure(msgspec.Struct, array_like=True, gc=False):
 
 
 class _RequestFrame(msgspec.Struct, array_like=True, gc=False, tag=100):
-    """The frame of a request. ``life`` and ``number`` identify it, and ``name`` is its class."""
+    """The frame of a request. ``name`` is the request's class.
+
+    The sender's incarnation id (``life``) and ``number`` together identify the request.
+    """
 
     life: int
     number: int
@@ -92,7 +104,7 @@ class _RequestFrame(msgspec.Struct, array_like=True, gc=False, tag=100):
     timeout_s: float
     body: bytes
     server_life: int | None = None
-    """The life of the process that is to serve the request, or None for any process."""
+    """The incarnation id of the process that is to serve the request, or None for any process."""
 
 
 class _AnswerFrame(msgspec.Struct, array_like=True, gc=False, tag=101):
@@ -151,7 +163,9 @@ class Rpc:
         self._seen: dict[int, _Seen] = {}
         self._outbox: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
         self._lives: dict[NodeId, int | None] = {}
-        """For each node, the life of the process that last answered from it. Forgotten when a link to the node ends."""
+        """For each node, the incarnation id of its process that last answered. Forgotten when a link to the
+        node ends.
+        """
         self._number = self._serving = 0
         self._senders: set[NodeId] = set()
         self.on_lost: Callable[[NodeId], None] = lambda node: None
@@ -192,8 +206,8 @@ class Rpc:
     ) -> T:
         """Like ``ask``, but wait beyond ``timeout_s`` while the answer may still be arriving on a slow link.
 
-        A link keeps its order, so the answer is missing only if that to a later request has come. If the node is dead,
-        the link ends, and with it the request.
+        A link delivers in order, so the answer counts as lost only once the answer to a later request has arrived. If
+        the node is dead, the link closes, which fails the request.
         """
         now = self._clock.now()
         if node == self.me:

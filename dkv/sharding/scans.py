@@ -38,7 +38,7 @@ Holds = dict[GroupId, Held]
 
 
 class ReadPage(GroupRequest, frozen=True):
-    """Asks a group for a page. With ``holds``, the group keeps its current state for later pages."""
+    """Asks a group for a page of a scan. If ``holds`` is true, the group keeps its current state for later pages."""
 
     query: Query
     freshness: Freshness
@@ -50,16 +50,18 @@ class ReadPage(GroupRequest, frozen=True):
 
     @property
     def level_across_groups(self) -> Level:
-        """``NONE`` if the groups' pages need not show one moment. A page of folders spans all their keys, and would
-        have to lock every writer out for that.
+        """The consistency level between the groups' pages. ``NONE`` means that they need not show the same moment.
+
+        It is ``NONE`` for a scan with a delimiter that keeps no state. Such a page of folders covers all keys in these
+        folders, so showing one moment would require locking out every writer.
         """
         return Level.NONE if self.query.delimiter and not self.holds else self.freshness.level
 
 
 class Paged(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to ``ReadPage``. The rows' ``expires_ms`` is the time that they have left.
+    """The answer to ``ReadPage``. In the rows, ``expires_ms`` is the remaining time to live.
 
-    ``number`` identifies the kept state, and is 0 if none is kept.
+    ``number`` identifies the state that the group keeps for later pages, and is 0 if it keeps none.
     """
 
     page: Page
@@ -92,14 +94,14 @@ class Counted(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadHeld(GroupRequest, frozen=True):
-    """Asks for a page of the kept state ``number``."""
+    """Asks a group for a page of the state that it keeps for a snapshot scan under the id ``number``."""
 
     number: int
     query: Query
 
 
 class LetGo(GroupRequest, frozen=True):
-    """Releases the kept state ``number``."""
+    """Asks a group to release the state that it keeps for a snapshot scan under the id ``number``."""
 
     number: int
 

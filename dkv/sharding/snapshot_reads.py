@@ -1,12 +1,12 @@
 """Snapshot reads, which see several groups as of one moment, by optimistic validation.
 
-The sharded store uses them for batches of gets and for scans. Each group is read, and then asked whether what was read
-is unchanged. If all groups say so, all values were current together between the two rounds. If not, the read is
-repeated under a read lock (a *hold*). Such a read is also valid if every group confirms that the hold was not released
-in between. No clock is relied on.
+The sharded store uses them for batches of gets and for scans. Each group is read, and then asked whether the data read
+is unchanged. If all groups say so, all values were current together between the two rounds. If not, the read is retried
+under a read lock (a *hold*). Such a read is also valid if every group confirms that the lock was not released in
+between. No clock is relied on.
 
-Keys under a held prefix go on expiring, and a page may show the expiries of different groups in any order. That is
-safe, because no write to the page's keys can have depended on them.
+Keys under a read-locked prefix still expire, and a page may show the expiries in different groups in any order. That is
+safe, because no write to the page's keys can have depended on these expiries.
 """
 
 from __future__ import annotations
@@ -72,8 +72,8 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies the state of a group that was read, and the node that read it.
 
-    ``epoch`` and ``owned`` are the group's last move and its slots (``Ownership``). ``ends_ms`` is the earliest expiry
-    among the rows that were read, or 0 if none of them expires.
+    ``epoch`` is the number of the group's last move of slots, and ``owned`` has the slots that it owns (``Ownership``).
+    ``ends_ms`` is the earliest expiry among the rows that were read, or 0 if none of them expires.
     """
 
     node: NodeId
@@ -98,9 +98,9 @@ class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ReadKeys(GroupRequest, frozen=True):
-    """Asks a group for keys.
+    """Asks a group for the rows of some keys.
 
-    The answer is a ``StateVersion`` and the rows, whose ``expires_ms`` is the time that they have left.
+    The answer is a ``StateVersion`` and the rows, in which ``expires_ms`` is the remaining time to live.
     """
 
     keys: Sequence[str]
@@ -117,7 +117,7 @@ class StillStands(GroupRequest, frozen=True):
 
 
 class SnapshotReads:
-    """The asking and the serving side of snapshot reads.
+    """Performs reads that see several groups as of one moment, and serves such reads for other nodes.
 
     ``read`` reads keys. Other reads, such as scans, are built on ``take``, ``readable`` and ``verify``.
     """
@@ -189,7 +189,7 @@ class SnapshotReads:
         return await outcomes({each.group: ask(each, answer, deadline, repeats=True, nearby=True) for each in requests})
 
     async def read(self, keys: Sequence[str], freshness: Freshness, deadline: float) -> list[Row | None]:
-        """Read keys as of one moment. The rows' ``expires_ms`` is the time that they have left."""
+        """Read keys as of one moment. In the returned rows, ``expires_ms`` is the remaining time to live."""
 
         async def collect(spans: dict[GroupId, Span]) -> list[Row | None]:
             asked = [ReadKeys(group, span.keys, freshness) for group, span in spans.items()]
@@ -288,7 +288,9 @@ def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: StateV
 
 
 def slots_under(prefix: str) -> Sequence[int]:
-    """Return the slots that keys with this prefix can be in. That is a single slot if the prefix contains a whole hash
-    tag (``{...}``, the part of a key that alone decides its slot), and otherwise all.
+    """Return the slots that keys with this prefix can be in.
+
+    That is a single slot if the prefix contains a whole hash tag (``{...}``, the part of a key that alone decides its
+    slot). Otherwise it is all slots.
     """
     return [slot_of(prefix)] if tag_of(prefix) else range(SLOTS)

@@ -1,11 +1,12 @@
-"""Follows a node's replicas after its start, until they have loaded, have caught up and vote.
+"""Tracks a node's startup until its replicas have loaded, have caught up and are voters.
 
-A rolling restart stops the next node when this one is ready. A replica that still loads or lags cannot acknowledge new
-entries, so that stop would take the majority of its group away. A new member gets its replicas only once it votes in
-the home group, so it also waits for the groups in which the planner has yet to give it a place.
+A rolling restart stops the next node when this one is ready. A replica that is still loading or lagging cannot
+acknowledge new entries, so stopping another node would leave its group without a majority. A new member gets its
+replicas only once it votes in the home group (group 1). So it also waits for the groups to which the planner has yet to
+add it.
 
-Invariant: a start that is over stays over. Otherwise one group that lags or moves would take the node, with all its
-other groups, out of a load balancer.
+Invariant: once startup is complete, it stays complete. Otherwise one group that lags or moves would take the node, with
+all its other groups, out of a load balancer.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from dkv.sharding.routing import Routing
 from dkv.slots import HOME
 
 POLL_S: Final = 0.05
-"""How often the replicas are looked at until the start is over: half a heartbeat."""
+"""How often the replicas are checked until startup is complete: half of the heartbeat interval."""
 
 UNLED_S: Final = 2.5
-"""No vote is awaited in a group for which the table has named no leader for this long: two elections."""
+"""Startup stops waiting to become a voter of a group that has been without a leader for this long.
+
+The placement table says whether a group has a leader. The time is enough for two elections.
+"""
 
 
 class Startup:
-    """The progress of one start. ``stored`` is None for a node that has no files."""
+    """Tracks whether a node's startup is complete. ``stored`` is None for a node that has no files."""
 
     def __init__(self, routing: Routing, host: Host, stored: StoredReplicas | None) -> None:
         self._routing = routing
@@ -38,12 +42,19 @@ class Startup:
         self._stored = stored
         self._is_over = False
         self._in_contact_since = inf
-        """Since when the home group's leader is heard. Before that the node may be cut off, which excuses no group."""
+        """The time since which this node has been in contact with the leader of group 1, or infinity.
+
+        Earlier time does not count towards giving up on a group without a leader, because this node itself may have
+        been cut off.
+        """
         self._led_at: dict[GroupId, float] = {}
-        """When the table last named a leader of each group in which a vote is awaited."""
+        """For each group in which this node waits to become a voter, when the placement table last named a leader."""
 
     async def run(self, on_loaded: Callable[[], None]) -> None:
-        """Call ``on_loaded`` once the replicas on the disk have loaded. Then end the start, also if no probe asks."""
+        """Call ``on_loaded`` once the replicas on the disk have loaded, then poll until startup is complete.
+
+        The polling ensures that startup completes even if no readiness probe calls ``check``.
+        """
         # On a full disk no replica opens until there is room. A service manager would restart the node in vain.
         while not (self._has_loaded() or self._host.space.full):  # noqa: ASYNC110 - only during the start
             await asyncio.sleep(POLL_S)
@@ -52,7 +63,10 @@ class Startup:
             await asyncio.sleep(POLL_S)
 
     def check(self) -> list[str]:
-        """Return a clause for each replica that the start waits for. If there is none, the start is over."""
+        """Return a phrase such as "group 2 is loading" for each group that startup still waits for.
+
+        An empty list means that startup is complete.
+        """
         if self._is_over:
             return []
         hears_leader = self._routing.home.replica.leader is not None
@@ -74,7 +88,7 @@ class Startup:
         return "is still taking this node in" if is_awaited else None
 
     def _is_joining(self, group: GroupId) -> bool:
-        """Whether this node is being added to the group, or may be chosen for a place that is vacant there."""
+        """Whether this node is being added to the group, or may be chosen to replace a missing replica of it."""
         routing = self._routing
         placement = routing.table.groups[group]
         if routing.me in placement.replicas:
@@ -83,7 +97,10 @@ class Startup:
         return len(members) < routing.table.settings.replicas or self._has_former_identity(placement.hosts)
 
     def _has_former_identity(self, nodes: Iterable[NodeId]) -> bool:
-        """Whether the node that this one replaces is among them. Its vote counts as that of a node that is down."""
+        """Whether ``nodes`` includes an earlier identity of this node, that is, another id with the same name.
+
+        As a voter, such an identity counts like a node that is down.
+        """
         me = self._routing.me
         return any(node != me and name_in(node) == name_in(me) for node in nodes)
 
@@ -115,7 +132,10 @@ class Startup:
         return local is not None and local.replica.freshness.has_loaded
 
     def _has_loaded(self) -> bool:
-        """Whether all replicas have loaded that need no other node for it. To open a closed one takes a majority."""
+        """Whether all replicas that can be opened without other nodes have loaded.
+
+        A replica that is marked as closed does not count, because opening it needs a majority of the cluster.
+        """
         groups = self._hosted()
         if (stored := self._stored) is not None:
             groups = [group for group in groups if group in stored.groups and group not in stored.closed_replicas]

@@ -19,8 +19,9 @@ from dkv.slots import HOME, SLOTS
 
 
 def table_of(routing: Routing) -> Table:
-    """Return the placement table, with the current voters of the home group (group 1). The stored table lags a moment
-    behind these voters.
+    """Return the placement table, with the current voters of the home group (group 1).
+
+    The stored table shows a change of these voters only a moment later.
     """
     alone = unsharded(routing.home.replica.voters, routing.home.replica.leader)
     return replace(routing.table, groups=routing.table.groups | alone.groups) if routing.table.version else alone
@@ -152,8 +153,9 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
 
 
 class Totals:
-    """Sums of the groups' counters. Unlike a plain sum, these do not fall when a replica leaves the node; Prometheus
-    would take a fall for a restart.
+    """Sums of the groups' counters that, unlike a plain sum, do not decrease when a replica leaves the node.
+
+    Prometheus would interpret a decrease as a restart.
     """
 
     def __init__(self) -> None:

@@ -50,12 +50,15 @@ _DELETE_PREFIX: Final = Op.DELETE_PREFIX
 
 
 def _may_retry(error: DkvError) -> bool:
-    """Whether the long path may succeed after this error of the local replica."""
+    """Whether a request that the local replica failed with ``error`` may succeed if it is routed again."""
     return isinstance(error, SlotMoved | NotLeader | NoLeader | LeadershipLost) and error.outcome is Outcome.NOT_APPLIED
 
 
 class _ShortWrite:
-    """The ticket of a write on the short path. It falls back to the long path if that may help."""
+    """The callback of a write that was passed straight to the local replica (the *short* path).
+
+    After a failure that routing may overcome, it retries the write in a task (the *long* path).
+    """
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -76,7 +79,10 @@ class _ShortWrite:
 
 
 class _ShortRead:
-    """The ticket of a read on the short path. It falls back to the long path if that may help."""
+    """The callback of a read that was passed straight to the local replica (the *short* path).
+
+    After a failure that routing may overcome, it retries the read in a task (the *long* path).
+    """
 
     __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_store", "_ticket")
 
@@ -203,8 +209,10 @@ class ShardedStore:
         return None
 
     def _check(self, commands: Sequence[Command]) -> None:
-        """Make the checks that need home's state: that this node has missed no revocation of an access token, that all
-        members can apply the commands, and that no value exceeds the cluster's limit.
+        """Make the checks of a write that need the state of the home group (group 1).
+
+        This node must have missed no revocation of an access token, all members must be able to apply the commands, and
+        no value may exceed the cluster's limit.
         """
         self._revocation.check()
         home = self._home.replica.machine
@@ -337,8 +345,9 @@ class ShardedStore:
         return ReadReply(self.by_home_clock(rows, 0), self._home.replica.applied_index, freshness.level)
 
     def by_home_clock(self, rows: list[Row | None], time_ms: int) -> list[Row | None]:
-        """Convert the rows' expiry times to home's clock, which the HTTP layer uses. ``time_ms`` is the current time on
-        the clock that the rows use.
+        """Convert the rows' expiry times to the clock of the home group (group 1), which the HTTP layer uses.
+
+        ``time_ms`` is the current time on the clock that the rows use.
         """
         ahead_ms = self._home.store.time_ms() - time_ms
         return [replace(row, expires_ms=row.expires_ms + ahead_ms) if row and row.expires_ms else row for row in rows]
@@ -386,9 +395,9 @@ class ShardedStore:
     def _redirect(self, group: GroupId, slots: list[int]) -> None:
         """Raise ``NotLeader`` to send the client to the group's leader, unless this node should relay the request.
 
-        Home's leader always relays, since clients that know nothing of sharding take it for the leader of all keys. Any
-        node relays while the slot moves, since nodes with different placement tables could send a client back and
-        forth.
+        The leader of the home group (group 1) always relays, since clients that know nothing of sharding treat it as
+        the leader of all keys. Any node relays while the slot moves, since nodes with different placement tables could
+        send a client back and forth.
         """
         routing = self._routing
         move = self._routing.table.move
@@ -405,7 +414,11 @@ class ShardedStore:
 
 
 def _led_by(group: GroupId, leader: LeaderHint) -> NotLeader:
-    """Make a redirect. In a variable of the frame that raises it, it would keep the request's body in a cycle."""
+    """Return the ``NotLeader`` error that redirects a client to the leader of ``group``.
+
+    This is a separate function to avoid a reference cycle. An error stored in a variable of the frame that raises it
+    would keep the request's body alive.
+    """
     text = f"This node is not the leader of group {group}; {leader.id} at {leader.rest} is. Nothing was changed."
     redirect = NotLeader(text, leader=leader)
     redirect.group = group

@@ -51,7 +51,7 @@ class Tasks:
 
 
 class Bell:
-    """Wakes a polling loop early. A ring while the loop is not waiting ends its next wait at once."""
+    """A signal that wakes a polling loop early. If the loop is not waiting, its next wait returns at once."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()

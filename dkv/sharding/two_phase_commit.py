@@ -29,16 +29,18 @@ from dkv.sharding.writes import Writes
 from dkv.store.contract import elsewhere
 
 FORGET_MAX: Final = 1024
-"""The most finished transactions that are queued for one group, to be listed in the ``forget`` field of the next
-``Prepare``. Older ones drop out of the queue, and the group's leader forgets those by itself.
+"""The maximum number of finished transactions that are queued for one group to forget.
+
+They are sent in the ``forget`` field of the next ``Prepare``. Older ones drop out of the queue, and the group's leader
+forgets those by itself.
 """
 INQUIRY_S: Final = 0.5
-"""How long a coordinator has to say that it is still working on a transaction. Keys stay locked meanwhile."""
+"""The timeout for asking a coordinator whether it is still working on a transaction. Keys stay locked meanwhile."""
 _AGAINST: Final = Vote(VoteKind.BLOCKED)
 
 
 class Ended(NamedTuple):
-    """The outcome of a transaction that was committed, or whose id had been answered before."""
+    """The outcome of a transaction that was committed, or whose idempotency id already had a stored answer."""
 
     verdict: Verdict
     placed: Placed
@@ -118,8 +120,8 @@ class Coordinator:
     async def read_lock(self, parts: Mapping[GroupId, Part], deadline: float) -> AsyncIterator[TxnId]:
         """Lock the parts' ``held_keys`` or ``held_prefix`` against writers during the ``with`` block.
 
-        The groups release a read lock that is held for too long, so the caller has to check afterwards that it was
-        still held.
+        The groups release a read lock that is held for too long, so the caller has to check afterwards that the lock
+        was not released.
         """
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient=True)
@@ -239,7 +241,7 @@ class Coordinator:
         self._tasks.spawn(self.settle(txn, groups, self._routing.clock.now() + 3 * ATTEMPT_S))
 
     def _release(self, ballot: _Ballot) -> None:
-        """Abort in the background, with a deadline of its own, since the request may have no time left."""
+        """Abort a transaction in the background. This has its own deadline, since the request may have no time left."""
 
         async def release() -> None:
             await self._finish(
@@ -256,8 +258,8 @@ class Coordinator:
     def _to_forget(self, group: GroupId) -> list[TxnId]:
         """Remove and return the finished transactions that the group may forget now.
 
-        Transactions newer than one that is still preparing are held back. Forgetting them would raise the group's
-        floor, and the group would then refuse the older one.
+        Transactions newer than one that is still preparing are held back. A group refuses transaction numbers up to the
+        greatest one that it has forgotten, so forgetting them would make it refuse the older transaction.
         """
         finished = self._finished[group]
         oldest = next(iter(self._preparing))
@@ -283,15 +285,15 @@ REMEMBERED_S: Final = 1.0
 contention is over.
 """
 NAMES_MAX: Final = 4096
-"""About the most keys and prefixes that are remembered: those of four of the largest batches."""
+"""The approximate limit on the contended keys and prefixes that are remembered. Four maximal batches fit."""
 
 
 class Contention:
     """The keys that this node has recently found locked. ``now`` is monotonic time in seconds.
 
-    An attempt that asks all groups at once and finds a key locked has cost each group two entries, and has kept other
-    requests from the keys that it did lock. So the next request for such a key is patient from its first attempt. This
-    only affects speed, never correctness.
+    An attempt that asks all groups at once and finds a key locked has cost each group two log entries, and has blocked
+    other requests from the keys that it did lock. So the next request for such a key asks the groups in order and waits
+    in each, even in its first attempt. This only affects speed, never correctness.
     """
 
     def __init__(self) -> None:

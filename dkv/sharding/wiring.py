@@ -39,8 +39,9 @@ from dkv.store.scans import HeldStates
 class Dependencies:
     """What ``Sharding`` needs from the rest of the node.
 
-    ``recover`` opens a group's replica, and first creates its log if this node has none. For ``life`` see ``Rpc``, and
-    for ``notice_s`` see ``Revocation``.
+    ``recover`` opens a group's replica, and first creates its log if this node has none. ``life`` is this process's
+    random incarnation id (see ``Rpc``). ``notice_s`` is the maximum time that a node takes to notice that it has lost
+    the leader of group 1 (see ``Revocation``).
     """
 
     cluster: str
@@ -107,7 +108,7 @@ class Sharding:
             self._when_sharded.append(call)
 
     def groups(self) -> list[LocalGroup]:
-        """This node's replicas, home first."""
+        """This node's replicas in the order of their group ids, so the home group (group 1) is first."""
         return [local for _, local in sorted(self.routing.local.items())]
 
     def _follow(self) -> None:

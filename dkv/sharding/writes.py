@@ -1,4 +1,7 @@
-"""Sends a client's commands, or a step of a transaction or a move, to a group's leader, which proposes them."""
+"""Sends writes to a group's leader, which proposes them.
+
+A write is a client's commands, a step of a transaction, or a step of a move of slots.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.store.contract import elsewhere
 
 SLOW_LINK_BYTES_PER_S = 100_000
-"""A copy of a move is not sent again while it could still be crossing a link of 1 Mbit/s."""
+"""The assumed speed of a slow link, about 1 Mbit/s.
+
+When slots move, a batch of copied keys is not sent again while it could still be crossing such a link.
+"""
 
 
 class Write(GroupRequest, frozen=True):
@@ -70,10 +76,10 @@ class Writes:
         return results
 
     async def step(self, group: GroupId, step: Step, answer: Any, deadline: float) -> Any:
-        """Apply a step in one group, and return its answer, decoded as the type ``answer``.
+        """Apply a step of a transaction or a move in one group. Return its answer, decoded as the type ``answer``.
 
-        A ``Prepare`` is not repeated when its outcome is unknown. If the group had forgotten the first one by then, a
-        committed transaction would look like a refused one.
+        A ``Prepare`` is not retried when its outcome is unknown. If the group had forgotten the first ``Prepare`` by
+        then, a committed transaction would look like a refused one.
         """
         return await self._routing.ask(TakeStep(group, step), answer, deadline, repeats=not isinstance(step, Prepare))
 

@@ -27,16 +27,23 @@ from dkv.runtime.clock import NEVER
 from dkv.store.gathering import Gathering
 
 QUEUE_S = 0.01
-"""About the longest that an entry waits for saturated cores. Near a majority, writes are held for this time more than
-two entries take, since each disk may have to end another flush first.
+"""The approximate maximum time that a log entry waits for a CPU when all cores are saturated.
+
+If the round trip to a majority is short, new writes are held back for this time plus the duration of two entries. Two
+are allowed for because each disk may have to finish another flush first.
 """
 FEW_VOTERS: Final = 9
 VOTER_DELAY_S: Final = 0.01
-"""Each voter beyond ``FEW_VOTERS`` adds this to the delay. An entry costs the leader messages for each voter, so in a
-large group a second entry in flight mostly holds up the first.
+"""Each voter beyond ``FEW_VOTERS`` adds this much to the time for which new writes are held back.
+
+For each entry, the leader exchanges messages with every voter. So in a large group, a second entry in flight mostly
+delays the first.
 """
 GATHERED_BYTES_MAX: Final = 192 * 1024
-"""With more in progress, an entry's time depends on its bytes. One large entry is then no faster than two halves."""
+"""The leader waits for more writes to join an entry only while at most this many bytes are in progress.
+
+Above this size, an entry's duration depends on its bytes, so one large entry is no faster than two of half the size.
+"""
 
 
 class BatchDelay:
@@ -53,7 +60,10 @@ class BatchDelay:
         self._until = -NEVER
 
     def held_until(self, now: float, waiting_writes: int, *, is_urgent: bool) -> float:
-        """Return until when the waiting writes are held at most, or 0. An urgent one waits for no other client."""
+        """Return the latest time until which the waiting writes are held back, or 0 if they may be proposed now.
+
+        If ``is_urgent``, they may still wait for an entry in flight, but not for other clients' writes to arrive.
+        """
         if self._in_flight > 0 and now < self._until:
             return self._until
         if not is_urgent and self._gathering.holds(waiting_writes, now):
@@ -61,8 +71,10 @@ class BatchDelay:
         return 0.0
 
     def proposed(self, now: float, voters: int, flush_s: float, writes: int, size_bytes: int) -> None:
-        """Note a new entry. ``flush_s`` is what this node's disk takes, which stands for the followers' too. ``writes``
-        and ``size_bytes`` count all writes in progress.
+        """Record that an entry was proposed, and compute how long new writes are held back.
+
+        ``flush_s`` is the duration of a flush on this node's disk, and is assumed for the followers' disks too.
+        ``writes`` and ``size_bytes`` count all writes in progress.
         """
         if voters != self._voters:  # Another majority may be at another distance, above all a founder's first.
             self._voters = voters
@@ -87,9 +99,10 @@ class BatchDelay:
         return 2 * entry_s + QUEUE_S
 
     def applied(self, duration_s: float, now: float, writes: int) -> None:
-        """Note that an entry took ``duration_s`` from proposal to application. The caller also calls ``ended``.
+        """Record that an entry took ``duration_s`` from proposal to application. The caller also calls ``ended``.
 
-        The ``writes`` in progress are gathered for one entry's time at most, which is the most that it can save.
+        The leader may now wait until ``writes`` writes, the number in progress, are ready for the next entry. It waits
+        at most for the duration of one entry, because waiting cannot save more time than that.
         """
         self._quickest.record(duration_s, now)
         if self._is_disk_bound:

@@ -96,7 +96,7 @@ class ScanReply:
     - ``token``: a token for a watch, which then gets every change that came after the scan's first page.
     - ``time_ms``: the time from which the rows' times to live are counted.
     - ``index`` and ``level``: as in ``ReadReply``.
-    - ``prefix`` and ``delimiter``: the scan's own, which may have come from a token.
+    - ``prefix`` and ``delimiter``: the values that the scan used, from the request or from its token.
     """
 
     page: Page | StoredPage
@@ -110,7 +110,10 @@ class ScanReply:
 
 
 def elsewhere() -> SlotMoved:
-    """Make the error of a group that cannot serve a key now. The node usually retries, so that no client sees it."""
+    """Return the error for a key that is moving to another group, or that a transaction has locked.
+
+    The node usually retries the request, so that no client sees this error.
+    """
     text = "A key is on its way to another group, or a transaction holds it. Nothing was changed; try again."
     return SlotMoved(text, retry_after_s=0.05)
 
@@ -173,10 +176,10 @@ class Keys(Protocol):
         ...
 
     def mark(self, floor: int = 0) -> int | None:
-        """Return the mark for a call that begins now, or None if this node has no state yet.
+        """Return the *mark* for a call that begins now, or None if this node has no state yet.
 
         A mark is the timestamp that a client sends along with an idempotency id (``dkv.protocol.marks``). This mark and
-        all later ones are above ``floor``, which may come from a group at another node.
+        all later ones are greater than ``floor``, a lower bound that may come from a group at another node.
         """
         ...
 
@@ -228,11 +231,14 @@ class Keys(Protocol):
         ...
 
     def stored_bytes(self, key: str) -> int:
-        """About how large the key's value is, or 0 if this node does not have it."""
+        """Return the approximate size of the key's value, or 0 if this node does not have the key."""
         ...
 
     def page_bytes(self, scan: Scan) -> int:
-        """About how large the page's values are, as far as this node has them. Raises ``BadRequest``."""
+        """Return the approximate size of the values in a scan's page, counting only this node's replicas.
+
+        Raises ``BadRequest``.
+        """
         ...
 
     def leader_of(self, group: GroupId) -> str | None:
@@ -244,10 +250,10 @@ class Keys(Protocol):
         ...
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
-        """Return the store at this node that would take these commands into its log at once.
+        """Return the local store that would append these commands to its log at once, for a pipelined request.
 
         Return None if there is no such store, or if it belongs to another group than ``group``. A ``group`` of 0
-        accepts any.
+        matches any group.
         """
         ...
 
@@ -263,7 +269,10 @@ class Keys(Protocol):
         ...
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """Like ``write``, but without a coroutine: the ticket gets the results. An immediate refusal is raised."""
+        """Like ``write``, but without a coroutine: the callback ``ticket`` receives the results.
+
+        If the write is refused immediately, the error is raised instead.
+        """
         ...
 
     def begin_read(
@@ -276,8 +285,9 @@ class Keys(Protocol):
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> Waiter | None:
-        """Like ``read``, but without a coroutine. An immediate refusal is raised.
+        """Like ``read``, but without a coroutine: the callback ``ticket`` receives the result.
 
-        The ticket may be called before this returns.
+        If the read is refused immediately, the error is raised instead. The ticket may be called before this method
+        returns.
         """
         ...

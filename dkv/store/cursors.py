@@ -23,8 +23,9 @@ groups.
 """
 
 NO_CUT = 0
-"""The group number of a special ``Position``, which flags that a scan's positions are not one consistent cut through
-all groups (``dkv.watch.resume``). That position's ``index`` is the one slot that the scan covered, or the number of
+"""The group number of a special ``Position``, which flags that a scan did not see all groups at one moment.
+
+See ``dkv.watch.resume``. The ``index`` of that position is the single slot that the scan covered, or the number of
 slots if it covered all.
 """
 
@@ -32,9 +33,10 @@ Natural = Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A position in one group's history: after ``place`` changes of the entry with the revision ``index``.
+    """A position in one group's history of changes.
 
-    A ``place`` of 0 means after all changes of that entry.
+    It lies after the first ``place`` changes of the log entry with the revision ``index``. A ``place`` of 0 means after
+    all changes of that entry.
     """
 
     group: Natural
@@ -65,7 +67,10 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown
 
 
 class FolderCursor(Cursor, frozen=True, tag=2):
-    """The cursor of a scan with a ``delimiter``. It is a kind of its own, since older nodes refuse an unknown field."""
+    """The cursor of a scan with a ``delimiter``.
+
+    It is a separate type, because older nodes would refuse a ``Cursor`` with an unknown field.
+    """
 
     delimiter: str = ""
 

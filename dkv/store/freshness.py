@@ -1,14 +1,15 @@
 """Decides whether a replica's state is fresh enough for a read with ``freshness``.
 
-A state is *current as of* a time if it has every write that was acknowledged before that time. The one rule: a read
-that arrives at T is answered only from a state that is current as of T - ``freshness``. There are two ways to know:
+A state is *current as of* a time if it has every write that was acknowledged before that time. A read that arrives at
+time T is answered only from a state that is current as of T - ``freshness``. A replica can know that in two ways:
 
-- *Confirmed*: a read index that was asked for at some time is applied. This holds whatever the network does.
-- *Estimated*: ``Freshness.current_at``, which assumes that messages were not delayed. A follower relies on it only
-  while it hears no leader that could confirm, and not if its messages are known to be late.
+- *Confirmed*: it asked the leader for a read index at that time, and has applied the index. This holds whatever the
+  network does.
+- *Estimated*: ``Freshness.current_at``, which assumes that messages were not delayed. A follower relies on the estimate
+  only while it has no contact with a leader that could confirm, and only if its messages are not known to be late.
 
-Messages are late if the leader is still heard ``Freshness.confirmation_s_max`` after a request that it has not
-answered. A leader without a majority does not answer either, but it has fallen silent by then.
+Messages count as late if a request is unanswered after ``Freshness.confirmation_s_max``, but other messages from the
+leader still arrive. A leader without a majority does not answer either, but it has stopped sending by then.
 """
 
 from __future__ import annotations
@@ -28,17 +29,29 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 BACKGROUND_S: Final = 60.0
-"""How long a confirmation is awaited in the background. A late one still serves the reads that allow its age."""
+"""The timeout of a background request for a read index, which confirms that the local state is current.
+
+A late confirmation still serves the reads whose ``freshness`` allows its age.
+"""
 
 SILENT_FRACTION: Final = 0.8
-"""A leader has fallen silent if it was not heard for this much of a read's wait. A last message may still arrive."""
+"""A leader counts as silent if no message from it has arrived for this fraction of a read's waiting time.
+
+The fraction is below 1 because a last message may still arrive after the read began to wait.
+"""
 
 REFRESH_FRACTION: Final = 0.25
-"""The next confirmation is asked for once this fraction of a read's ``freshness`` has passed since the last."""
+"""When to request the next read index in the background, as a fraction of a read's ``freshness``.
+
+The time counts from the last confirmation that the local state is current.
+"""
 
 
 class FreshReads:
-    """The confirmations of one replica. ``await_index(ticket, deadline)`` asks for a read index."""
+    """Admits one replica's reads with ``freshness``, using read indexes to confirm that its state is current.
+
+    ``await_index(ticket, deadline)`` asks the leader for a read index.
+    """
 
     def __init__(
         self, replica: Replica[KeyValue], clock: Clock, await_index: Callable[[Ticket, float], object]
@@ -49,10 +62,13 @@ class FreshReads:
         self._confirmed_at = -NEVER
         self._is_refreshing = False
         self._asking_since = NEVER
-        """Since when confirmations have been asked for without one coming in time."""
+        """The time of the first request for a read index since the last one that was answered in time, or ``NEVER``."""
 
     def admit(self, read: Read, freshness_s: float) -> bool:
-        """Return whether to answer now. Otherwise the read is completed or failed later. Raises ``Timeout``."""
+        """Return True if the local state is fresh enough to answer ``read`` now. Raises ``Timeout``.
+
+        After False, this object completes or fails the read later.
+        """
         replica = self._replica
         now = self._clock.now()
         can_confirm = replica.leader is not None and not replica.is_leader
@@ -76,7 +92,7 @@ class FreshReads:
         return self._confirmed_at
 
     def _end_wait(self, read: Read, arrived_at: float, error: DkvError | None) -> None:
-        """Answer or refuse a read that has waited for a confirmation."""
+        """Answer or refuse a read that has waited for the leader to confirm that the local state is current."""
         assert read.freshness_s is not None, "a read without freshness has waited for a confirmation"
         if error is None:
             self._confirmed_at = max(self._confirmed_at, arrived_at)
@@ -89,7 +105,7 @@ class FreshReads:
             read.fail(_too_old(read.freshness_s))
 
     def _refresh(self) -> None:
-        """Ask for a confirmation in the background, unless one is awaited."""
+        """Ask for a read index in the background to confirm the state's freshness, unless such a request is pending."""
         if self._is_refreshing:
             return
         now = self._clock.now()
@@ -99,7 +115,10 @@ class FreshReads:
             self._asking_since = min(self._asking_since, now)
 
     def _end_refresh(self, asked_at: float, error: DkvError | None) -> None:
-        """Ask again until a confirmation comes in time, or a delay that is long over would count in the next outage."""
+        """Handle the outcome of a background request for a read index, and ask again unless it was answered in time.
+
+        Without the retry, messages would still count as late during the next outage, long after the delay has ended.
+        """
         self._is_refreshing = False
         if error is None:
             self._confirmed_at = max(self._confirmed_at, asked_at)
@@ -110,7 +129,10 @@ class FreshReads:
 
 
 class _Confirmation:
-    """The ticket of one read index. ``on_end`` gets its error, or None once the index is applied."""
+    """The callback of one request for a read index.
+
+    ``on_end`` is called with the request's error, or with None once the index is applied.
+    """
 
     def __init__(self, on_end: Callable[[DkvError | None], None]) -> None:
         self._on_end = on_end

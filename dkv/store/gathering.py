@@ -16,16 +16,23 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 SKIPPED_ENTRIES_MAX: Final = 128
-"""After repeated timeouts, only one in so many entries is gathered for, which adds under 1 % to the mean latency."""
+"""After repeated timeouts, the leader waits for more writes before only one in this many entries.
+
+These waits add under 1 % to the mean latency.
+"""
 
 BACKOFF_DECAY: Final = 0.75
-"""A timeout doubles the backoff, and a success multiplies it by this. So it grows if more than 30 % time out, as they
-do if writes arrive independently of the replies.
+"""The factor by which the backoff shrinks when the awaited writes arrive in time. A timeout doubles it.
+
+So the backoff grows if more than 30 % of the waits time out, as they do if writes arrive independently of the replies.
 """
 
 
 class Gathering:
-    """Whether, and for how many writes, the next entry waits. ``until`` is the end of that wait."""
+    """Decides whether the leader delays the next log entry so that more writes can join it, and how many.
+
+    ``until`` is the end of that wait.
+    """
 
     __slots__ = ("_backoff_entries", "_expected_writes", "_skipped_entries", "until")
 
@@ -40,7 +47,10 @@ class Gathering:
         return self._skipped_entries > 0
 
     def begin(self, expected_writes: int, until: float) -> None:
-        """Note that an entry has ended while ``expected_writes`` were in progress, including its own."""
+        """Begin to wait for ``expected_writes`` writes, because an entry has ended while that many were in progress.
+
+        The number includes the writes of that entry. The wait ends at ``until`` at the latest.
+        """
         if expected_writes > 1 and not self.is_backing_off:
             self._expected_writes = max(self._expected_writes, expected_writes)
             self.until = until

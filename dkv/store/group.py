@@ -66,8 +66,10 @@ REQUESTS_MAX = 4096
 """How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
 
 TURN_COMMANDS_MAX = 2048
-"""The most commands that are proposed in one turn; further ones wait for the next. A single larger request is still
-proposed. The limit exists because a later turn applies all these commands at once, and answers no request meanwhile.
+"""The maximum number of commands proposed in one turn (a pass of the node's Raft work).
+
+Further commands wait for the next turn. A single larger request is still proposed. The limit exists because a later
+turn applies all these commands at once, and answers no request meanwhile.
 """
 
 WRITE_BYTES_MAX = 64 * 1024 * 1024
@@ -76,9 +78,12 @@ log.
 """
 
 SMALL_WRITE_BYTES_MAX: Final = 32 * 1024
-"""Writes are large beyond this mean size. Two copies take 50 ms at 10 Mbit/s, which any leader would need.
+"""Writes count as large if their mean size exceeds this.
 
-Smaller ones can fill a link too. That costs one handover, after which the next leader stays (``slowness.FOLLOWED_S``).
+Sending two copies of this size takes 50 ms at 10 Mbit/s, no matter which node leads.
+
+Smaller writes can saturate a link too. That causes one needless transfer of leadership, after which the next leader
+stays (``slowness.FOLLOWED_S``).
 """
 
 RETRY_AFTER_S: Final = 1.0
@@ -109,9 +114,15 @@ class GroupStore:
         commit_duration: Distribution,
         wall_ms: Callable[[], int],
     ) -> None:
-        """``cluster`` is the cluster's id. ``wall_ms`` reads the wall clock, from which a new cluster's time starts."""
+        """Create the store of the group that ``replica`` belongs to.
+
+        ``cluster`` is the cluster's id. ``wall_ms`` reads the wall clock, from which a new cluster's time starts.
+        """
         self.cluster = cluster
-        """The cluster's label in replies. For a restored cluster, the node adds the origin to it."""
+        """The label that identifies the cluster in replies.
+
+        For a cluster that was restored from a backup, the node adds the cluster's origin to the label.
+        """
         self.scans = Scans(
             self, clock, cluster=cluster, group=replica.group, node=directory.me.name, first_number=wall_ms()
         )
@@ -134,7 +145,10 @@ class GroupStore:
         self._seen_turn = -1
         self.quota = Quota()
         self._invites_reads = False
-        """Whether this node led and had little to do when the last linearizable reads began."""
+        """Whether replies ask clients to send their next linearizable reads here too.
+
+        It is true if this node was the leader and had little load when the last linearizable reads began.
+        """
         self.reading = 0
         """The number of reads that the replica has taken and not answered."""
         self.committed_count = 0
@@ -168,7 +182,10 @@ class GroupStore:
         return self._writing
 
     def view(self) -> View:
-        """The view as of the last turn. It is cached, so that all replies of that turn share it."""
+        """Return this node's view of the cluster as of the last turn (a pass of the node's Raft work).
+
+        The view is cached, so that all replies of that turn share it.
+        """
         # The cache is bypassed while a turn is stalled, because the leader may fall silent meanwhile.
         if self._seen_turn != self._host.turns or self._host.phase is not _IDLE:
             replica = self._replica
@@ -196,8 +213,9 @@ class GroupStore:
         return NotLeader(text, leader=leader)
 
     def explained(self, error: DkvError) -> DkvError:
-        """Return a copy of a replica's error, for one of the requests that share it. A refusal for not being the leader
-        gets the current leader's address.
+        """Return a copy of a replica's error, for one of the requests that it fails.
+
+        If the error says that this node is not the leader, the copy has the current leader's address.
         """
         if isinstance(error, NotLeader | NoLeader) and error.outcome is Outcome.NOT_APPLIED:
             return self.not_leader()
@@ -231,10 +249,10 @@ class GroupStore:
         return self.mark_above(max(floor, ids.highest_floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
-        """Return the mark for a new call (see ``Keys.mark``). Only the home group's store gives out marks.
+        """Return the *mark* for a new call: the timestamp sent along with an idempotency id (see ``Keys.mark``).
 
-        ``floor`` is the greatest forgotten mark and ``newest`` the greatest recorded one, over all groups that this
-        node knows of.
+        Only the store of the home group (group 1) gives out marks. ``floor`` is the greatest mark that any group known
+        to this node has forgotten, and ``newest`` is the greatest that any such group has recorded.
         """
         if self._replica.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
@@ -283,8 +301,10 @@ class GroupStore:
         return self._replica.freshness.expects_leader
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
-        """See ``Keys.write_queue``. Also returns None when memory, disk or the queue is nearly full, because a
-        pipelined get that goes through the log must not be refused or delayed for that.
+        """Return this store if it would append the commands to its log at once, and otherwise None.
+
+        See ``Keys.write_queue``. The result is also None when memory, disk or the queue is nearly full, because a
+        pipelined get that goes through the log must not be refused or delayed for lack of space.
         """
         if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
             return None
@@ -305,7 +325,10 @@ class GroupStore:
         return self.begin_write(commands, ticket, deadline=deadline)
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        """Begin a write of one log entry, waiting briefly for a leader if none is known. A refusal may be raised."""
+        """Begin a write of one log entry, waiting briefly for a leader if none is known.
+
+        If the write is refused immediately, the error is raised and not passed to ``ticket``.
+        """
         if self._replica.is_leader:
             return self.take_write(commands, ticket, deadline)
         if self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
@@ -366,9 +389,10 @@ class GroupStore:
     def _within_quota(
         self, commands: Sequence[Command], ticket: Ticket, deadline: float
     ) -> tuple[Sequence[Command], Ticket]:
-        """Return the commands to propose for a write when memory is short, and their ticket. Raises if it is refused.
+        """Return the commands to propose for a write when memory is short, and their callback. Raises if it is refused.
 
-        A write that may be a repetition is replaced by an empty entry, and judged again after it (``RecheckedWrite``).
+        A write with an idempotency id may be a retry. It is replaced by an empty entry, and checked against the quota
+        again after that entry (``RecheckedWrite``).
         """
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
@@ -397,7 +421,10 @@ class GroupStore:
         min_index: int = 0,
         freshness_s: float | None = None,
     ) -> Waiter | None:
-        """Begin a read of all keys from one state. The ticket gets a ``ReadReply``. A refusal may be raised."""
+        """Begin a read of ``keys`` from one state. The callback ``ticket`` receives a ``ReadReply``.
+
+        If the read is refused immediately, the error is raised instead.
+        """
         if level is Level.STRONG:
             commands = [Command(Op.GET, key) for key in keys]
             return self.begin_write(commands, LogRead(self, keys, ticket), deadline=deadline)
@@ -593,8 +620,10 @@ class GroupStore:
 
 
 def _room_needed(commands: Sequence[Command]) -> Room:
-    """Return the level of free disk space that the request needs. Deletes need less because they free space, and dkv's
-    own keys, such as the members, need least.
+    """Return the level of free disk space that the request needs.
+
+    Deletes need less than other writes, because they free space. Writes to dkv's own keys, such as the list of members,
+    need the least.
     """
     if all(command.key.startswith(SYSTEM_PREFIX) for command in commands):
         return Room.UPKEEP

@@ -1,7 +1,7 @@
-"""The requests that wait at the leader for a lock. Each is woken only by its own grant.
+"""Tracks the requests that wait at the leader for a lock. A grant wakes only the request that got the lock.
 
-The queue itself is replicated state (``dkv.kv.locks``). This module only notifies the waiting requests. A client that
-waited at a deposed leader asks the next one, and keeps its place in the queue.
+The lock's queue itself is replicated state (``dkv.kv.locks``). This module only notifies the waiting requests. A client
+that waited at a deposed leader asks the next leader, and keeps its place in the queue.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ for reaching the next leader.
 MAY_BE_YOURS: Final = "The lock, or a place in its queue, may be yours; retry with the same id."
 
 Wake = Callable[[DkvError | None], None]
-"""Is called with None for a grant, and with an error if this node leads no more."""
+"""A callback that gets None when the lock is granted, or an error if this node is no longer the leader."""
 
 
 class LockWaiters:
@@ -50,9 +50,11 @@ class LockWaiters:
         return lock.holder.until_ms - self._machine().clock_ms
 
     def wait_left_s(self, name: str, id: str) -> float:
-        """How long ``id`` may wait for the lock and still have ``PLACE_S`` to ask again; 0 if it is not in the queue.
+        """Return how long ``id`` may still wait for the lock, or 0 if it is not in the lock's queue.
 
-        A request that is repeated under its idempotency id does not prolong the place, so it may wait only the rest.
+        The wait ends ``PLACE_S`` before the place in the queue expires, which leaves the client time to ask again. A
+        request that is retried with the same idempotency id does not extend the place, so it may wait only for the
+        remaining time.
         """
         lock = self.get(name)
         clock_ms = self._machine().clock_ms

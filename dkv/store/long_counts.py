@@ -1,6 +1,7 @@
-"""Counts that must examine more than a page of keys, because slots move or many keys have just expired.
+"""Counts keys when that requires examining more than a page, because slots move or many keys have just expired.
 
-All pages of a count are read through one read view. So the count is of one state, while writes go on between its pages.
+All pages of a count are read through one read view. So the count reflects a single state, although writes continue
+between its pages.
 """
 
 from __future__ import annotations
@@ -13,18 +14,23 @@ from dkv.errors import Outcome, Timeout
 from dkv.kv.state_machine import KeyValue
 
 AT_ONCE_MAX: Final = 2
-"""Further counts wait, since each view may take ``read_views.HELD_BYTES_MAX``. With two, a short count passes a long
-one. The node's limit on requests in flight bounds those that wait.
+"""The maximum number of long key counts that run at once.
+
+Further counts wait, since the read view of each may take ``read_views.HELD_BYTES_MAX`` of memory. With two, a short
+count can overtake a long one. The node's limit on requests in flight bounds the number of waiting counts.
 """
 
 PAUSE_S: Final = 0.002
-"""The pause after a page. A write needs several passes of the event loop, and must not wait for a page in each."""
+"""The pause after each page of a long key count.
+
+A write needs several passes of the event loop, and must not be delayed by a page in each of them.
+"""
 
 T = TypeVar("T")
 
 
 class LongCounts:
-    """Runs the long counts of one node."""
+    """Runs one node's key counts that must examine more than a page of keys."""
 
     def __init__(self) -> None:
         self._places = asyncio.Semaphore(AT_ONCE_MAX)

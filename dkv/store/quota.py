@@ -67,7 +67,10 @@ def grows(command: Command, machine: KeyValue) -> bool:
 
 
 class Quota:
-    """How full the store was at the last update. ``room_bytes`` is how much the writes in flight may still add."""
+    """Tracks the state's memory use against the limit, as of the last update.
+
+    ``room_bytes`` is how much the writes in flight may still add.
+    """
 
     __slots__ = ("is_full", "limit", "room_bytes", "used_bytes")
 
@@ -87,8 +90,9 @@ class Quota:
         self.room_bytes = 0 if self.is_full else limit.size_bytes - used_bytes + OVERSHOOT_BYTES
 
     def refusal(self) -> NoSpace:
-        """Make the error for a full store. It is not retryable: room has to be made, and the client should know at
-        once.
+        """Return the error for a write to a full store.
+
+        It is not retryable, because somebody has to free space first, and the client should learn that at once.
         """
         limit_bytes, node = self.limit
         return NoSpace(

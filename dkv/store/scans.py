@@ -32,7 +32,7 @@ HOLDS_MAX = 8
 """The most states that one ``HeldStates`` keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
 
 IDLE_S_MAX = 60.0
-"""The longest pause between two pages of a held scan: enough for a reader that writes to a slow disk."""
+"""The maximum pause between two pages of a snapshot scan. It is enough for a client that writes to a slow disk."""
 
 LINGERING_S = 5.0
 """How long a state is kept after its last page, in case that page is requested again. It equals a request's default
@@ -43,7 +43,9 @@ AGAIN = "Nothing was changed; begin the scan again."
 
 
 class _Reader:
-    """One held scan: its view, the ``machine`` that the view belongs to, and whether the last page was read."""
+    """One snapshot scan: its read view, the ``machine`` that the view belongs to, and whether the last page
+    was read.
+    """
 
     __slots__ = ("idle_at", "is_finished", "machine", "view")
 
@@ -55,7 +57,7 @@ class _Reader:
 
 
 class HeldStates:
-    """The states that this node keeps for held scans, by their numbers. ``now`` is in monotonic seconds."""
+    """The states that this node keeps for snapshot scans, by their numbers. ``now`` is in monotonic seconds."""
 
     def __init__(self, first_number: int) -> None:
         """``first_number`` must be above all numbers that earlier processes of this node have given out."""
@@ -92,7 +94,10 @@ class HeldStates:
             reader.idle_at = now + LINGERING_S
 
     def read_part(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
-        """Read one group's share of a page. The end of that share does not end the scan. Raises ``Compacted``."""
+        """Read this group's part of a page of a scan over several groups. Raises ``Compacted``.
+
+        Unlike in ``read``, reaching the group's last key does not finish the scan.
+        """
         reader = self._readers.get(number)
         if reader is None or reader.view.is_lost or reader.machine is not machine:
             raise Compacted(
@@ -105,7 +110,10 @@ class HeldStates:
         return machine.page(query, reader.view)
 
     def tidy(self, now: float) -> None:
-        """Release lost and idle states, a little at a time. Called after each turn (a pass of the node's Raft work)."""
+        """Release, a little at a time, the kept states whose scan is idle or whose read view is no longer valid.
+
+        Called after each turn (a pass of the node's Raft work).
+        """
         if self._readers:
             for number in [number for number, reader in self._readers.items() if _is_over(reader, now)]:
                 self._end(number)
@@ -158,7 +166,10 @@ class Scans:
     def __init__(
         self, store: Group, clock: Clock, *, cluster: str, group: GroupId, node: str, first_number: int
     ) -> None:
-        """``node`` is this node's name. For ``first_number`` see ``HeldStates``."""
+        """Create the scans of one group. ``node`` is this node's name.
+
+        ``first_number`` is the first id for a state that is kept for a snapshot scan (see ``HeldStates``).
+        """
         self._store = store
         self._clock = clock
         self._cluster = cluster
@@ -168,11 +179,11 @@ class Scans:
         self.long_counts = LongCounts()
 
     def follow(self) -> None:
-        """Release unused states. Called after each turn."""
+        """Release the states that no snapshot scan uses any more. Called after each pass of the node's Raft work."""
         self._held.tidy(self._clock.now())
 
     async def scan(self, scan: Scan, *, deadline: float) -> ScanReply:
-        """See ``Keys.scan``."""
+        """Read a page of keys in order, from one state. Implements ``Keys.scan``."""
         token = None if scan.token is None else decode_cursor(scan.token, self._cluster)
         query = query_of(scan, token)
         if token is not None and token.held is not None:
@@ -198,14 +209,17 @@ class Scans:
         return self._reply(inspected.value, query, positions, held, inspected.index, inspected.level)
 
     def page_bytes(self, scan: Scan, machines: Iterable[KeyValue]) -> int:
-        """See ``Keys.page_bytes``. ``machines`` are the states of this node's replicas."""
+        """Return the approximate size of the values in a scan's page. Implements ``Keys.page_bytes``.
+
+        ``machines`` are the states of this node's replicas.
+        """
         if scan.keys_only:
             return 0
         query = query_of(scan, None if scan.token is None else decode_cursor(scan.token, self._cluster))
         return min(sum([_page_bytes(machine, query) for machine in machines]), PAGE_BYTES_MAX)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
-        """See ``Keys.count``."""
+        """Count the keys with the scan's prefix, at the scan's consistency level. Implements ``Keys.count``."""
         prefix = scan.prefix or ""
 
         async def readable() -> tuple[KeyValue, int]:
@@ -223,8 +237,9 @@ class Scans:
         return InspectReply(count, index, scan.level)
 
     def _next_held_page(self, scan: Scan, query: Query, token: Cursor, held: Held) -> ScanReply:
-        """Read a later page of a held scan. Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps its
-        state.
+        """Read a later page of a snapshot scan.
+
+        Raises ``HeldElsewhere`` or ``Compacted`` unless this node keeps the scan's state.
         """
         if held.node != self._node:
             text = (

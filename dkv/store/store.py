@@ -35,9 +35,10 @@ class Store:
         self.suspend(self._suspended_for)
 
     def suspend(self, why: str) -> None:
-        """Refuse new requests with the message ``why``, or serve them again if it is empty.
+        """Refuse new requests with the message ``why``, or serve them again if ``why`` is empty.
 
-        The refusals name no cluster, or a new client would refuse the nodes of any other.
+        The refusals carry no cluster label. Otherwise a new client would adopt this label, and then refuse the nodes of
+        any other cluster.
         """
         self._suspended_for = why
         if self._is_closed:

@@ -59,7 +59,7 @@ class Write(Waiter):
 
 
 class PostponedWrite:
-    """The ticket of a write that waits for a leader. It retries once a leader is known or the wait times out."""
+    """The callback of a write that waits for a leader. It retries once a leader is known or the wait times out."""
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -131,7 +131,7 @@ class RecheckedWrite:
 
 
 class Read:
-    """One read request, waiting for a state that is new enough. It is its own ticket at each stage of the wait."""
+    """One read request that waits for a state that is new enough. It is also the callback of each of its waits."""
 
     __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
 
@@ -217,9 +217,10 @@ class LogRead:
 
 
 class OrderedRead:
-    """The ticket of a get that goes through the log between the writes of a pipeline.
+    """The callback of a get that goes through the log, to keep its order among a connection's pipelined writes.
 
-    It returns what the command found, and does not read the state, since later writes may have been applied by now.
+    It returns the result of the logged command. It does not read the state, since later writes may have been applied by
+    now.
     """
 
     __slots__ = ("_level", "_store", "_ticket")
@@ -267,7 +268,7 @@ class EntryTicket:
 
 
 class RoundTicket:
-    """The ticket of one read index, which serves all linearizable reads that were handed to the replica together."""
+    """The callback of one read index, which serves all linearizable reads that were handed to the replica together."""
 
     __slots__ = ("_readers", "_store")
 

@@ -1,7 +1,8 @@
-"""Gives one group's entries their time, and proposes a ``CLOCK`` entry when a key is due to expire and no write comes.
+"""Timestamps one group's log entries, and proposes ``CLOCK`` entries, which only advance the time.
 
-Such an entry also follows large entries of an idle group, which no checkpoint could free otherwise. ``GroupStore``
-calls the timekeeper in each turn (a pass of the node's Raft work).
+A ``CLOCK`` entry is proposed when a key is due to expire and no write comes. One is also proposed when an idle group's
+log ends with large entries, because a checkpoint cannot free the last entries of the log. ``GroupStore`` calls the
+timekeeper in each turn (a pass of the node's Raft work).
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 CLOCK_PAUSE_S: Final = 0.005
-"""The pause between two ``CLOCK`` entries, which only remove rows. Removing a million rows takes one or two thousand
-entries, each of which keeps the node busy for some milliseconds. The pause lets other requests run in between.
+"""The pause between two ``CLOCK`` entries, which only advance the time and remove expired rows.
+
+Removing a million rows takes one or two thousand entries, each of which keeps the node busy for some milliseconds. The
+pause lets other requests run in between.
 """
 
 CLOCK_RETRY_S: Final = 0.1
@@ -29,9 +32,9 @@ CLOCK_RETRY_S: Final = 0.1
 CLOCK_PERIOD_MS: Final = 1000
 """While any key or lock has a time to live, the time is written to the log at least this often.
 
-A node that restarts knows only the time that is in the log, and continues from there if it comes to lead. So a restart
-can prolong a key by this much. The period is shorter than any series of restarts leaves a leader, or no time would be
-written at all.
+A node that restarts knows only the time that is in the log, and continues from there if it becomes the leader. So a
+restart can extend a key's life by this much. The period must be shorter than the time for which a leader stays up
+between repeated restarts, or the time would never be written.
 """
 
 CONTACT_CHECK_S: Final = 0.02
@@ -71,9 +74,10 @@ class Timekeeper:
         self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=leads)
 
     def _take_over(self, replica: Replica[KeyValue], led_now: float) -> None:
-        """As a new leader, continue from the log's newest entry, even if that entry is not applied yet.
+        """As a new leader, continue from the time of the log's newest entry, even if that entry is not applied yet.
 
-        Its proposer may have been behind this node's estimate, and may have granted a lock by its own time.
+        The clock of the leader that proposed the entry may have been behind this node's estimate, and that leader may
+        have granted a lock by its own time.
         """
         machine = replica.machine
         payload = replica.log.last_payload_after(replica.applied_index)

@@ -1,8 +1,8 @@
-"""Keeps the encoded events that watchers got while they caught up. Does no I/O.
+"""Caches the encoded events that were sent to watchers while they caught up. Does no I/O.
 
-After a node's restart or a failover, many watchers resume from the same token. They arrive one by one, and so are in
-different cohorts, but ask for the same chunks. An entry never becomes wrong, because the changes after a place do not
-change.
+After a node's restart or a failover, many watchers resume from the same token. They arrive one by one, so they are not
+served together, but they need the same chunks of events. A cached chunk never becomes wrong, because the changes after
+a position in the history are fixed.
 """
 
 from __future__ import annotations
@@ -13,24 +13,27 @@ from typing import Final, NamedTuple
 from dkv.watch.merge import Offsets
 
 CACHE_BYTES_MAX = 4 * 1024 * 1024
-"""Enough for about 20,000 small events. Watchers that are further apart than that do not share their work."""
+"""The size limit of the cache of encoded events, which is enough for about 20,000 small events.
+
+Watchers whose positions are further apart than that cannot reuse each other's chunks.
+"""
 
 CACHED_CHANGES_MIN: Final = 4
-"""A chunk with fewer changes is encoded as fast as it is cached."""
+"""The minimum number of changes for a chunk to be cached. A smaller chunk is encoded as fast as it is cached."""
 
 Start = tuple[str, bool, Offsets]
-"""A watch's prefix, whether it watches exactly that key, and its place before a chunk."""
+"""The cache key of a chunk: the watch's prefix, whether only that exact key is watched, and the starting cursor."""
 
 
 class Chunk(NamedTuple):
-    """Encoded events, and the place after them."""
+    """Encoded events, and the watch's cursor after them."""
 
     data: bytes
     until: Offsets
 
 
 class ChunkCache:
-    """The newest chunks, by their start."""
+    """A cache of the newest chunks of encoded events, by the watched keys and the cursor at which a chunk starts."""
 
     def __init__(self) -> None:
         self._chunks: OrderedDict[Start, Chunk] = OrderedDict()

@@ -14,14 +14,21 @@ from dkv.errors import DkvError
 from dkv.watch.watchers import BEAT_S
 
 PROBE_BEATS = round(1.0 / BEAT_S)
-"""The number of beats between two reads. One read serves all watchers of the node."""
+"""The number of timer ticks (*beats*) between two linearizable reads that prove contact with the leader.
+
+One read serves all watchers of the node.
+"""
 
 FREQUENT_PROBE_BEATS = 2
-"""The same while some watchers get pings. An election of up to 1.3 s then does not make a read overdue."""
+"""Replaces ``PROBE_BEATS``, the timer ticks between two checks of the leader, while some watchers get pings.
+
+With this shorter interval, an election of up to 1.3 s does not make a check overdue.
+"""
 
 CUT_OFF_S = 4.0
-"""A node without a successful read for this long is cut off. It allows for the second between two reads, plus two
-elections.
+"""A node counts as cut off from its leader if no linearizable read has succeeded for this long.
+
+The time allows for the one second between two such reads, plus two elections.
 """
 CUT_OFF_BEATS = round(CUT_OFF_S / BEAT_S)
 
@@ -33,7 +40,11 @@ class Contact:
         self._beats = self._proven_beat = 0
 
     def beat(self, *, has_pings: bool = False) -> Probe | None:
-        """Count one beat. If a read is due, return the ticket (callback) with which the caller should start it."""
+        """Count one tick of the watchers' timer.
+
+        If a linearizable read is due to prove contact with the leader, return the callback with which the caller should
+        start it.
+        """
         self._beats += 1
         interval_beats = FREQUENT_PROBE_BEATS if has_pings else PROBE_BEATS
         return None if self._beats % interval_beats else self.probe()
@@ -43,12 +54,15 @@ class Contact:
         return Probe(self, self._beats)
 
     def prove(self, beat: int) -> None:
-        """Note that a read which began at this beat has succeeded."""
+        """Record that a linearizable read has succeeded, which began at the timer tick ``beat``."""
         self._proven_beat = max(self._proven_beat, beat)
 
     @property
     def is_overdue(self) -> bool:
-        """Whether a successful read is overdue. Pings then say so, and a new watch waits for a read of its own."""
+        """Whether the last successful linearizable read is too old to prove contact with the leader.
+
+        If so, pings report that to the watchers, and a new watch waits for a read of its own.
+        """
         return self._beats - self._proven_beat >= 1.5 * PROBE_BEATS
 
     @property

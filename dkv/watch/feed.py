@@ -212,7 +212,7 @@ class Feed:
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether this node may have lost its leader. It goes on serving its watchers until ``beat`` says otherwise."""
+        """Whether this node may have lost its leader. Watchers are still served until ``beat`` returns an error."""
         return self._contact.is_overdue
 
     def beat(self, now: float, *, has_pings: bool = False) -> NoLeader | None:
@@ -283,12 +283,12 @@ class Feed:
             beginning.ticket.complete(self.checked((places.get(HOME) or self._now(index),)))
 
     def _now(self, index: int) -> Place:
-        """Return the place at which a watch without a token begins, given the read index ``index``.
+        """Return the position at which a watch without a token begins, given the read index ``index``.
 
-        Writes that were acknowledged before the watch was requested lie before this place. On a leader it is the
-        applied index, because a leader has acknowledged exactly what it has applied. On a follower it is the read
-        index: a follower may have applied a write that the leader has not acknowledged yet, and a client that gets that
-        acknowledgement later must also get the change.
+        Writes that were acknowledged before the watch was requested lie before this position. On a leader it is the
+        applied index, because a leader has acknowledged exactly the writes that it has applied. On a follower it is the
+        read index. A follower may have applied a write that the leader has not acknowledged yet, and a client that gets
+        that acknowledgement later must also get the change.
         """
         index = self._replica.applied_index if self._replica.is_leader else index
         return Place(max(index, self.home.history.oldest))

@@ -16,7 +16,10 @@ from dkv.errors import DkvError, LeaderHint
 from dkv.runtime.clock import Clock
 
 KNOWN_S = 1.0
-"""How long the answers are cached. A history that went back far enough a moment ago usually still does."""
+"""How long other nodes' answers about the extent of their histories are cached.
+
+A history that went back far enough a moment ago usually still does.
+"""
 
 ASK_S = 1.0
 """The timeout for the other nodes' answers. A slower node would not help a watcher."""

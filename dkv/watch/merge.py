@@ -22,15 +22,19 @@ from dkv.kv.barriers import Arrived, Cleared, Left
 from dkv.kv.history import CLEARED, Change, Crossing, History, Place, last_whole_entry
 
 Offsets = tuple[Place, ...]
-"""A cursor: a place in group 1, in group 2, and so on. Groups that were created later are missing from the tuple, and
-are read from ``START``.
+"""A watch's cursor: a position in the history of group 1, one in that of group 2, and so on.
+
+Groups that were created after the cursor are missing from the tuple, and are read from ``START``.
 """
 
 START: Final = Place(0)
 
 
 class PlacedChange(NamedTuple):
-    """A change, and the cursor just after it. ``more`` says that its reader's next change is of the same entry."""
+    """A change, and the cursor just after it.
+
+    ``more`` is true if the watcher's next change comes from the same log entry.
+    """
 
     change: Change
     cursor: Offsets
@@ -45,10 +49,10 @@ class Selection(NamedTuple):
 
 
 class Track(Protocol):
-    """This node's view of one group's history, up to ``revision``.
+    """This node's view of one group's history of changes, up to ``revision``.
 
-    Deletions of prefixes are numbered across all groups. ``cleared`` is the number of this group's last one up to
-    ``revision``.
+    Deletions of prefixes are numbered across all groups. ``cleared`` is the number of this group's last such deletion
+    up to ``revision``.
     """
 
     @property
@@ -62,10 +66,11 @@ class Track(Protocol):
 
 
 class Merge:
-    """Reads the groups' tracks as one stream.
+    """Reads the groups' histories of changes (*tracks*) as one stream.
 
     ``published`` is the cursor after all changes that can be put in order so far, and no reader goes beyond it.
-    ``jumps`` counts how often ``published`` has skipped changes: in ``begin``, or because a history no longer had them.
+    ``jumps`` counts how often ``published`` has skipped changes, either in ``begin`` or because a history no longer had
+    them.
     """
 
     def __init__(self, tracks: Sequence[Track]) -> None:
@@ -84,13 +89,17 @@ class Merge:
         return cursor + (START,) * (len(self.tracks) - len(cursor))
 
     def reaches(self, cursor: Offsets) -> bool:
-        """Whether no change after ``cursor`` has been dropped here. Changes that have not arrived yet do not count."""
+        """Whether this node's histories still go back to ``cursor``.
+
+        Only changes that were dropped make this false. Changes that have not arrived yet do not.
+        """
         return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
 
     def first_kept(self, cursor: Offsets) -> Offsets:
         """Return the earliest cursor, at or after ``cursor``, from which a watch can still be served.
 
-        All changes after it are kept, and it is not past a barrier in one group and before the same barrier in another.
+        All changes after the result are kept. The result also does not split a *barrier* (a move of slots, or a
+        deletion of a prefix), by lying after it in one group and before it in another.
         """
         pairs = zip(self.tracks, self.padded(cursor), strict=False)
         places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
@@ -142,10 +151,11 @@ class Merge:
     def read(
         self, cursor: Offsets, prefix: str, count_max: int, *, is_exact: bool = False
     ) -> tuple[list[PlacedChange], Offsets]:
-        """Return up to ``count_max`` changes of this ``Selection``, and the cursor from which to go on.
+        """Return up to ``count_max`` changes after ``cursor``, and the cursor from which to continue.
 
-        The cursor stays the same once nothing is left to read. An entry that the cursor lies in is finished first, so
-        that no change of another group comes between those of one batch.
+        Only keys with ``prefix`` are selected or, with ``is_exact``, only that key itself. The cursor stays the same
+        once nothing is left to read. If the cursor lies within a log entry, the rest of that entry is read first, so
+        that no change of another group comes between the changes of one batch.
         """
         places = list(self.padded(cursor))
         keys = Selection(prefix, is_exact)
@@ -161,7 +171,10 @@ class Merge:
         return batch, tuple(places)
 
     def _finish_entries(self, places: list[Place], keys: Selection, batch: list[PlacedChange], count_max: int) -> bool:
-        """Append the rest of each published entry that ``places`` lies in. Returns whether there is room for more."""
+        """If ``places`` lies within any published log entry, append the rest of that entry's changes to ``batch``.
+
+        Returns whether ``batch`` has room for more changes.
+        """
         for at, published in enumerate(self.published):
             inside = places[at]
             if inside.count and inside.index <= published.index:
@@ -236,10 +249,10 @@ class Merge:
         return list(crossed.values())
 
     def _parts(self, places: list[Place], deletion: Cleared) -> dict[int, Crossing]:
-        """Return a deletion's crossing in each of its groups, by track index, if ``places`` is right before all of
-        them.
+        """Return where a prefix deletion lies in each affected group's history, by track index.
 
-        Otherwise return an empty dict. A group whose track begins after the deletion is left out, and not waited for.
+        The result is an empty dict unless the cursor ``places`` is right before the deletion in all these groups. A
+        group whose history begins after the deletion is left out, and not waited for.
         """
         if max(deletion.groups) > len(self.tracks):
             return {}
@@ -255,8 +268,9 @@ class Merge:
         return parts
 
     def changed_behind(self, cursor: Offsets) -> tuple[list[str], set[str]]:
-        """Return what was published after ``cursor``: a list of keys and deleted prefixes, and a set of the
-        prefixes.
+        """Return the keys and prefixes that were changed between ``cursor`` and ``published``.
+
+        The result is a list of the changed keys and the deleted prefixes, and a set of only the deleted prefixes.
         """
         keys: list[str] = []
         cleared: set[str] = set()
@@ -269,12 +283,15 @@ class Merge:
 
 
 def _selected(changes: list[Change], keys: Selection) -> list[Change]:
-    """Narrow changes under the prefix down to ``keys``. One key has its own changes, and deleted prefixes of it."""
+    """Filter ``changes``, which were already selected by prefix, down to those that the watch of ``keys`` gets.
+
+    A watch of one exact key gets the changes of that key, and the deletions of prefixes that cover the key.
+    """
     return [each for each in changes if keys.prefix.startswith(each.key)] if keys.is_exact else changes
 
 
 def _has_more(history: History, place: Place, keys: Selection) -> bool:
-    """Whether the entry that ``place`` lies in has a further change of ``keys``."""
+    """Whether the log entry that contains ``place`` has another change of the watched ``keys`` after that position."""
     if not place.count:
         return False
     count_max = len(history) if keys.is_exact else 1
@@ -300,7 +317,8 @@ def groups_of(deletion: Crossing) -> list[int]:
 def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:
     """Return a single change for the deletion of a prefix in ``crossed``, or None if it does not affect ``prefix``.
 
-    The change has the same revision as the reply to the deletion: the highest of any group that had such keys.
+    The change has the same revision as the reply to the deletion, which is the highest revision of any group in which
+    keys were deleted.
     """
     for revision, _, part in sorted(crossed, key=lambda each: -each.revision):
         if isinstance(part, Cleared) and part.had_keys:

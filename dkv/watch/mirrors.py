@@ -31,7 +31,10 @@ PACE_S: Final = 0.002
 RETRY_S: Final = 0.05
 """The pause after a failed pull, before the next replica is asked."""
 EXHAUSTED_CACHE_S: Final = 1.0
-"""How long a mirror remembers that no replica has older changes, since thousands of watchers may ask at once."""
+"""How long a node remembers that no replica has older changes of a group than its own copy of the history.
+
+The result is cached because thousands of watchers may ask at once.
+"""
 PULL_BYTES: Final = 256 * 1024
 """The size limit for the changes in one answer, which travels on the same link as Raft's messages. The change that
 crosses the limit is still included.
@@ -152,7 +155,9 @@ class Mirror:
         self._exhausted_until = float("-inf")
 
     async def run(self) -> None:
-        """Copy until cancelled. Meanwhile the copy counts towards the node's budget of memory."""
+        """Copy the group's history until cancelled. While this runs, the copy counts towards the node's
+        memory budget.
+        """
         self._routing.mirrors.append(self)
         try:
             await self._copy()
@@ -203,7 +208,9 @@ class Mirror:
         self._on_news()
 
     async def reach_back(self, place: Place) -> None:
-        """Fetch older changes until the mirror goes back to ``place``, or no more can be had. Raises ``NoLeader``."""
+        """Fetch older changes until this copy goes back to ``place``, or no replica has any more. Raises
+        ``NoLeader``.
+        """
         while not self.history.reaches(place):
             async with self._reach_back_lock:
                 history = self.history

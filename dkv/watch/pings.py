@@ -1,7 +1,7 @@
 """Schedules the pings (``dkv.protocol.watch_streams``) of the watchers that have asked for them. Does no I/O.
 
-Pings follow the clock, and not the beats of the watchers' timer. A busy node has fewer beats, and its watchers would
-take it for dead.
+Pings are scheduled by the clock, and not by counting ticks of the watchers' timer. That timer ticks less often on a
+busy node, whose watchers would then conclude that the node is dead.
 """
 
 from __future__ import annotations
@@ -17,10 +17,16 @@ PING_S: Final = 0.5
 """The interval of pings. The Python clients try another node when three are missing."""
 
 PINGED_MAX = 2000
-"""The most watchers of a node that get pings, which then take about 4 % of a core. Others get only heartbeats."""
+"""The maximum number of a node's watchers that get pings. Further watchers get only heartbeats.
+
+Pinging this many takes about 4 % of a core.
+"""
 
 LATE_S: Final = 0.25
-"""A ping that is this late no longer waits for its slice. On a busy node, all slices would take seconds."""
+"""A ping that is this late is sent even if the current batch already has ``SLICE_WRITES`` pings.
+
+On a busy node, sending all pings in batches of that size would take seconds.
+"""
 
 
 class Pings(Generic[W]):
@@ -29,7 +35,7 @@ class Pings(Generic[W]):
     def __init__(self) -> None:
         self._due_at: OrderedDict[W, float] = OrderedDict()
         self.is_leaderless = False
-        """What the pings say about the node."""
+        """Whether the pings report that this node may have lost its leader."""
 
     def __len__(self) -> int:
         return len(self._due_at)
@@ -46,7 +52,7 @@ class Pings(Generic[W]):
         self._due_at.pop(watcher, None)
 
     def report(self, now: float, *, is_leaderless: bool) -> None:
-        """Set what the pings say. A change makes all of them due at once."""
+        """Set whether the pings report a lost leader. If that changes, every watcher's next ping is due at once."""
         if is_leaderless != self.is_leaderless:
             self.is_leaderless = is_leaderless
             self._due_at = OrderedDict.fromkeys(self._due_at, now)

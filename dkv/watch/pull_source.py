@@ -1,8 +1,8 @@
 """Chooses the replica from which a node copies a group's history (``dkv.watch.mirrors``). Does no I/O.
 
-A pull from a dead node takes 1.5 s to fail, in which all watchers of this node lack the group's changes. So the choice
-avoids the two ways to such a pull: returning to a node that has just failed, and leaving the local replica during an
-election.
+A pull from a dead node takes 1.5 s to fail, and meanwhile no watcher of this node gets the group's changes. So the
+choice avoids the two causes of such a pull: returning to a node that has just failed, and switching away from the local
+replica during an election.
 """
 
 from __future__ import annotations
@@ -17,11 +17,17 @@ AVOIDED_S: Final = 5.0
 """How long a node is avoided after a failed pull, even if others name it as the leader. Followers serve pulls too."""
 
 ELECTION_S: Final = 1.5
-"""The local replica is used for this long after it last had a leader. After that, it may be the one that is cut off."""
+"""How long the local replica remains the source of a group's history after it has lost its leader.
+
+After this time, the cause may be that this node is cut off, and not an election.
+"""
 
 
 class PullSource:
-    """Prefers this node, ``me``, then the group's leader, and otherwise takes the group's nodes in turn."""
+    """Chooses the node from which to pull a group's history.
+
+    It prefers this node, ``me``, then the group's leader, and otherwise tries the group's nodes in rotation.
+    """
 
     def __init__(self, me: NodeId, leader: NodeId | None) -> None:
         self._me = me
@@ -31,7 +37,10 @@ class PullSource:
         self._rotation = -1
 
     def choose(self, hosts: Sequence[NodeId], now: float, *, has_led_replica: bool) -> NodeId:
-        """``has_led_replica`` says that this node serves a replica of the group, which knows a leader."""
+        """Return the node to pull from next, out of the group's nodes ``hosts``.
+
+        ``has_led_replica`` is true if this node serves a replica of the group, and that replica knows a leader.
+        """
         if has_led_replica:
             self._led_at = now
         if now - self._led_at < ELECTION_S and (has_led_replica or self._me in hosts):

@@ -34,10 +34,10 @@ class Onset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of one group's barriers, from ``onset`` up to the group's current ``revision``.
+    """A summary of one group's slot moves and prefix deletions, from ``onset`` up to its current ``revision``.
 
-    ``moves`` maps the epoch of each move to the other group of that move, and to the ``Onset`` right before the move.
-    ``epoch`` is that of the last move whose barrier this group has recorded.
+    ``moves`` maps the number (*epoch*) of each move to the other group of that move, and to the ``Onset`` right before
+    the move. ``epoch`` is the number of the last move that this group's history has recorded.
     """
 
     revision: int
@@ -96,8 +96,8 @@ def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets
 def _was_seen(onset: Onset, read: Collection[int], seen_epoch: int, outlines: Mapping[int, Outline]) -> bool:
     """Whether the scan has already seen the effect of the next deletion of a prefix after ``onset``.
 
-    It has if it read one of the deletion's groups after the deletion, or read slots that left such a group after it.
-    ``seen_epoch`` is the last move that the scan is known to have seen.
+    That is so if the scan read one of the affected groups after the deletion, or read slots that moved out of such a
+    group after the deletion. ``seen_epoch`` is the number of the last move that the scan is known to have seen.
     """
     for group in outlines.keys() & onset.groups:
         behind = [before for epoch, (_, before) in outlines[group].moves.items() if epoch <= seen_epoch]

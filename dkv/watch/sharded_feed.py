@@ -30,7 +30,10 @@ from dkv.watch.resume import Outline, completed, outline_of
 from dkv.watch.shared_reads import Reading
 
 LINGER_S: Final = 30.0
-"""Mirrors are kept for at least this long after the last watcher has left, since it may come back."""
+"""How long the local copies of the groups' histories are kept, at least, after the last watcher has left.
+
+The watcher may come back.
+"""
 LAG_S: Final = 0.25
 """How long a watch waits for this node to catch up with its token. After that, the lagging groups are asked whether
 they are reachable, and the watch waits only for those that are.
@@ -142,9 +145,9 @@ class ShardedFeed:
         return silent[0].group
 
     def publish(self) -> None:
-        """Publish new changes, unless this node is cut off from the home group.
+        """Publish new changes to the watchers, unless this node is cut off from the home group (group 1).
 
-        It would not learn there that a watcher's access token was revoked.
+        A node that is cut off would not learn that a watcher's access token was revoked.
         """
         if not self._is_awake:
             return
@@ -268,11 +271,12 @@ class ShardedFeed:
         return cursor
 
     async def _within_reach(self, places: dict[GroupId, Place], deadline: float) -> dict[GroupId, Place]:
-        """Return the part of ``places`` to keep waiting for: that of the groups which lag on this node but are
-        reachable.
+        """Return the positions in ``places`` that are worth waiting for: those of reachable groups that lag on this
+        node.
 
-        The changes of unreachable groups are sent later. But if the home group is unreachable, all of ``places`` is
-        returned: this node is then probably cut off itself, and the watcher should time out and try another node.
+        The changes of unreachable groups are sent later. But if the home group (group 1) is unreachable, all of
+        ``places`` is returned. This node is then probably cut off itself, and the watcher should time out and try
+        another node.
         """
         lagging = self._lagging(places)
         until = min(deadline, self._routing.clock.now() + ATTEMPT_S)
@@ -285,7 +289,10 @@ class ShardedFeed:
         return values(await self._snapshot_reads.ask_all([Survey(*each) for each in afters.items()], Outline, deadline))
 
     def _lagging(self, places: Mapping[GroupId, Place]) -> list[GroupId]:
-        """Return the groups that are not published up to ``places``, including the rest of a half-read entry."""
+        """Return the groups whose changes this node has not yet published up to their position in ``places``.
+
+        If a position lies within a log entry, the whole entry must have been published.
+        """
         published = self._merge.padded(self._merge.published)
         unplaced = [mirror.group for mirror in self._mirrors if not mirror.is_placed]
         return [

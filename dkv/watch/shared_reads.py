@@ -1,7 +1,7 @@
-"""Lets the waits for one key share its linearizable reads, and the copies of its value.
+"""Lets the requests that wait for the same key share linearizable reads of it, and one copy of its value.
 
-Each read decodes the value anew, or fetches it from another node. So one read of a key runs at a time, and serves all
-who asked before it began.
+Each read decodes the value anew, or fetches it from another node. So only one read of a key runs at a time, and its
+result goes to all requests that asked before it began.
 """
 
 from __future__ import annotations
@@ -20,10 +20,13 @@ from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import NEVER, Clock
 
 RECENT_S: Final = 0.25
-"""A reading of this age still serves a routine check. Thousands of waits then cause four reads a second."""
+"""The maximum age of a read's result that a waiting request may reuse for its periodic check of the key.
+
+Thousands of requests that wait for one key then cause only four reads a second.
+"""
 
 VALUES_MAX: Final = 3
-"""How many values are kept for sharing: the old one, a brief one, and the new one."""
+"""How many of a key's values are kept for sharing: the old value, a short-lived one, and the new one."""
 
 
 class Reading(NamedTuple):
@@ -35,7 +38,10 @@ class Reading(NamedTuple):
 
 
 class SharedReads:
-    """The reads of one key. ``read_key(deadline)`` makes one. They are numbered as they begin."""
+    """The linearizable reads of one key, shared among the requests that wait for it.
+
+    ``read_key(deadline)`` performs one read. Reads are numbered in the order in which they begin.
+    """
 
     def __init__(self, read_key: Callable[[float], Awaitable[Reading]], clock: Clock) -> None:
         self._read_key = read_key
@@ -49,7 +55,7 @@ class SharedReads:
         self._recent_until = -NEVER
 
     def recent(self) -> Reading | None:
-        """Return the last reading, if it began within ``RECENT_S``."""
+        """Return the result of the last read if that read began within ``RECENT_S``, and otherwise None."""
         if isinstance(self._outcome, Reading) and self._clock.now() < self._recent_until:
             return self._outcome
         return None
@@ -68,7 +74,9 @@ class SharedReads:
         return self._outcome
 
     def row_of(self, change: Change) -> Row | None:
-        """Return the row that a set of the key wrote. It is decoded only for the first wait that asks."""
+        """Return the row that ``change``, a set of the key, wrote. It is decoded only for the first request
+        that asks.
+        """
         for record, row in self._decoded:
             if record is change.record:
                 return row
@@ -77,7 +85,9 @@ class SharedReads:
         return row
 
     def _shared(self, row: Row | None) -> Row | None:
-        """Return an equal row, whose value is the copy that other waits hold."""
+        """Return a row equal to ``row`` that shares its value object with the other waiting requests, to save
+        memory.
+        """
         if row is None:
             return None
         for value in self._values:
@@ -87,7 +97,10 @@ class SharedReads:
         return row
 
     async def _run(self, deadline: float) -> None:
-        """Read for everybody. If this task is cancelled, one of the others begins the next read."""
+        """Perform one read on behalf of all waiting callers.
+
+        If this task is cancelled, another caller begins the next read.
+        """
         running = self._running = asyncio.Event()
         self._begun_number += 1
         began_at = self._clock.now()

@@ -1,8 +1,8 @@
-"""Waits for one key: until it exists, is gone, or differs from a revision.
+"""Serves *waits*: requests that wait until one key exists, is gone, or differs from a revision.
 
-A wait reads its key linearizably, and then follows the history of the key's group from that read, as a watch does. So
-it sees a state that lasted only a moment, and needs no other group. It reads again when the history does not tell:
-after a move of slots or a snapshot.
+A wait reads its key linearizably, and then follows the history of the key's group from that read on, as a watch does.
+So it also sees a state that lasted only a moment, and it depends on no other group. It reads the key again when the
+history may be incomplete, which is after a move of slots or a snapshot.
 
 Invariant: a wait ends with a state that the key had after the wait began. It times out only after a linearizable read.
 """
@@ -26,14 +26,17 @@ from dkv.watch.merge import Track
 from dkv.watch.shared_reads import Reading, SharedReads
 
 CHECK_S: Final = 3.0
-"""How often a wait reads its key although nothing changed, to notice that its node is cut off or its token revoked."""
+"""How often a request that waits for a key reads the key again although nothing has changed.
+
+This lets the request notice that its node is cut off, or that its access token was revoked.
+"""
 
 RETRY_S: Final = 0.05
 CHANGES_PER_READ: Final = 64
 
 
 class Source(Protocol):
-    """The node's keys and histories."""
+    """What a request that waits for a key needs from the node: reads of keys, and the groups' histories."""
 
     async def read_key(self, key: str, deadline: float) -> Reading: ...
 
@@ -45,7 +48,10 @@ class Source(Protocol):
 
 
 class Sleeper(Protocol):
-    """The request of a wait (``dkv.api.admission.long_requests``). ``sleep`` raises the error that has ended it."""
+    """The HTTP request that waits for a key (``dkv.api.admission.long_requests``).
+
+    If the request has been ended by an error, ``sleep`` raises that error.
+    """
 
     def wake(self) -> None: ...
 
@@ -55,7 +61,7 @@ class Sleeper(Protocol):
 
 
 def states_between(history: History, key: str, after: int, until: int, reads: SharedReads) -> Iterator[Row | None]:
-    """Yield each state that the entries after ``after``, up to ``until``, have given the key, in any order."""
+    """Yield each state that the key was given by the log entries after ``after`` and up to ``until``, in any order."""
     if any(key.startswith(prefix) for prefix in history.cleared_between(after, until)):
         yield None
     place = Place(after)
@@ -67,7 +73,10 @@ def states_between(history: History, key: str, after: int, until: int, reads: Sh
 
 
 class _Wait:
-    """One request. ``seen`` has the first state of its key that ``holds``, after the revision ``after``."""
+    """One request that waits until its key's state satisfies the predicate ``holds``.
+
+    ``seen`` has the first such state that was found after the revision ``after``, and is empty until then.
+    """
 
     def __init__(
         self, key: str, holds: Callable[[Row | None], bool], after: int, request: Sleeper, reads: SharedReads
@@ -88,7 +97,7 @@ class _Wait:
             self._request.wake()
 
     def look(self, track: Track) -> bool:
-        """Go through the news, and return whether the key is to be read again."""
+        """Examine the new changes in the group's history, and return whether the key must be read again."""
         after = self._after
         until = track.revision
         history = track.history
@@ -101,12 +110,15 @@ class _Wait:
 
 
 def _is_interrupted(history: History, after: int, until: int) -> bool:
-    """Whether keys may have changed otherwise than by the history's changes: it has a gap, or a barrier."""
+    """Whether keys may have changed between ``after`` and ``until`` in ways that the history does not list.
+
+    That is so if the history has a gap there, or a barrier (a move of slots, or a deletion of a prefix).
+    """
     return not history.reaches(Place(after)) or history.next_crossing(Place(after), until) is not None
 
 
 class _Group:
-    """The waits for keys of one group. A change costs one lookup, however many they are."""
+    """The requests that wait for keys of one group. A change costs one lookup, however many requests wait."""
 
     def __init__(self, source: Source, first: Reading) -> None:
         self.waits: dict[str, set[_Wait]] = {}
@@ -130,7 +142,7 @@ class _Group:
 
 
 class KeyWaits:
-    """The waits of one node."""
+    """Serves one node's requests that wait for a key to reach a certain state."""
 
     def __init__(self, source: Callable[[], Source], clock: Clock) -> None:
         self._source = source
@@ -147,10 +159,11 @@ class KeyWaits:
         deadline: float,
         check: Callable[[], None],
     ) -> Row | None:
-        """Return a state of the key that ``holds``, or else its state at the time ``until``.
+        """Wait until the key's state satisfies ``holds``, and return that state, or else the state at the time
+        ``until``.
 
-        No read lasts beyond ``deadline``, plus the time that the last one has waited for its slice. ``check`` is called
-        after each read, and may end the wait by raising.
+        No read lasts beyond ``deadline``, except that the last read gets extra time for queueing behind other waits
+        that ended together. ``check`` is called after each read, and may end the wait by raising.
         """
         reads = self._reads_of(key)
         reading = await self._read(request, reads, deadline)
@@ -181,7 +194,9 @@ class KeyWaits:
         return reads
 
     async def _sleep(self, request: Sleeper, wait: _Wait, track: Track, until: float) -> bool:
-        """Sleep until the key is to be read again. Return whether the reason is news of the history."""
+        """Sleep until the key must be read again. Return True if a change in the history is the reason, not
+        the time.
+        """
         read_at = min(until, self._clock.now() + CHECK_S)
         while not wait.look(track):
             if self._clock.now() >= read_at:
@@ -190,7 +205,9 @@ class KeyWaits:
         return True
 
     async def _read(self, request: Sleeper, reads: SharedReads, deadline: float) -> Reading:
-        """Read the key. Like a watch, a wait outlasts an election, and ends after ``CUT_OFF_S`` without a leader."""
+        """Read the key linearizably, retrying during an election. Like a watch, fail after ``CUT_OFF_S`` without a
+        leader.
+        """
         deadline = min(deadline, self._clock.now() + CUT_OFF_S)
         while True:
             self._source()  # It raises once the store is closed.

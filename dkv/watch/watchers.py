@@ -35,22 +35,30 @@ CHANGES_PER_WRITE: Final = 8
 
 CHUNK_CHANGES = 64
 CHUNK_GROWTH_MAX: Final = 4
-"""One socket write has up to ``CHUNK_CHANGES`` changes. That doubles after each full write, up to ``CHUNK_GROWTH_MAX``
-times as many, which take one slice. ``Wording`` also limits their size in bytes.
+"""The factor by which the number of changes in one socket write may grow beyond ``CHUNK_CHANGES``.
+
+The limit starts at ``CHUNK_CHANGES``, and doubles after each full write. Encoding the largest chunk uses up the work
+budget of one pass of the event loop (a *slice*). ``Wording`` also limits a chunk's size in bytes.
 """
 
 CACHE_BEATS: Final = 100
-"""How often the cache of chunks is emptied. Watchers that resume together arrive within seconds."""
+"""The cache of encoded events is emptied after this many timer ticks.
+
+That is long enough, because watchers that resume together arrive within seconds.
+"""
 
 BEAT_S: Final = 0.1
 HEARTBEAT_S = 3.0
-"""How often an idle watcher gets a heartbeat with its place. A client switches to another node after three missed
-heartbeats. Heartbeats for 10,000 watchers take 5 % of a processor.
+"""How often an idle watcher gets a heartbeat with its position in the history.
+
+A client switches to another node after three missed heartbeats. Heartbeats for 10,000 watchers take 5 % of a CPU.
 """
 
 TURNOVER: Final = 4
-"""Under many writes, heartbeats come more often: before 1/``TURNOVER`` of the history has been replaced. So the last
-place that a watcher was sent is still in the history when it reconnects.
+"""A watcher gets a heartbeat before 1/``TURNOVER`` of the history has been replaced by new changes.
+
+So heartbeats come more often under many writes, and the last position that a watcher received is still in the history
+when it reconnects.
 """
 
 STUCK_S: Final = 30.0
@@ -58,7 +66,7 @@ STUCK_BEATS = round(STUCK_S / BEAT_S)
 """A watcher that has read nothing for this long is disconnected."""
 
 HALTED_CHECK_BEATS = 10
-"""The number of beats between two checks of the *halted* watchers, those that have stopped reading."""
+"""The number of timer ticks between two checks of the *halted* watchers, those that have stopped reading."""
 
 
 class Watcher(Protocol):
@@ -78,7 +86,7 @@ class Watcher(Protocol):
         ...
 
     def has_read(self) -> bool:
-        """Whether a part of the buffered data was read since they were written, or since the last call."""
+        """Whether the client has read any of the buffered data since it was written, or since the last call."""
         ...
 
     def abort(self) -> None:
@@ -113,13 +121,14 @@ class Wording(Protocol):
 
 
 class Cohort:
-    """The watchers of one prefix that are at the same place, and so are all sent the same bytes.
+    """The watchers of one prefix that are at the same position in the history, and so are sent the same bytes.
 
-    All changes up to ``place`` were sent. ``chunk`` and ``shared`` are the data being sent, ``left`` are the watchers
-    that have not got them yet, and ``until`` is the place after them. ``ends`` says that the chunk is the last event of
-    these watches. If ``is_exact``, they watch only the key that equals ``prefix``.
+    All changes up to ``place`` were sent. ``chunk`` and ``shared`` are the data being sent, ``left`` has the watchers
+    that have not received this data yet, and ``until`` is the position after the data. ``ends`` is true if the chunk is
+    the last event of these watches. If ``is_exact`` is true, they watch only the key that equals ``prefix``.
 
-    ``count_max`` limits the changes of the next chunk. A cohort ``is_catching_up`` until it is first idle.
+    ``count_max`` limits the number of changes in the next chunk. ``is_catching_up`` is true until the cohort has been
+    sent everything for the first time.
     """
 
     __slots__ = (
@@ -163,7 +172,7 @@ def _merged(one: Cohort, other: Cohort) -> Cohort:
 
 
 class Watchers:
-    """All watchers of a node, in cohorts.
+    """All watchers of a node, grouped into *cohorts* that have the same prefix and position.
 
     Call ``step`` between other work for as long as it returns True, and ``beat`` every ``BEAT_S``.
     """
@@ -178,15 +187,17 @@ class Watchers:
         """For each prefix length, the number of idle cohorts whose prefix has that length."""
         self._ready: deque[Cohort] = deque()
         self._early: dict[tuple[str, bool, Offsets], Cohort] = {}
-        """The cohorts that have been sent everything, and in some Raft group are ahead of what this node has
-        published.
+        """The cohorts (groups of watchers) whose cursor is ahead of this node's published changes in some Raft group.
+
+        They have been sent everything that this node has.
         """
         self._halted: dict[Watcher, int] = {}
         """For each watcher that has stopped reading, the beat at which it stopped."""
         self._round: list[Watcher] = []
         self._due: deque[Watcher] = deque()
-        """The watchers whose heartbeat is due. They are taken from ``_round``, which has the watchers that have not had
-        a heartbeat in the current round.
+        """The watchers whose heartbeat is due.
+
+        They are taken from ``_round``, which has the watchers that have not had a heartbeat in the current round.
         """
         self._owed = 0.0
         """The number of heartbeats still to be scheduled. Its fraction carries over to the next beat."""
@@ -236,7 +247,10 @@ class Watchers:
         return self._early.get((cohort.prefix, cohort.is_exact, cohort.place)) is cohort
 
     def send_away(self, why: DkvError, only: Watcher | None = None) -> None:
-        """Let ``step`` end all current watches, or ``only`` one, each with the error ``why`` and its place."""
+        """Schedule the end of all current watches, or just that of the watcher ``only``.
+
+        ``step`` then sends each watcher the error ``why`` together with its position in the history.
+        """
         if only is None:
             self._leaving = [(watcher, why) for watcher in self._all if watcher.cohort is not None]
         else:
@@ -296,7 +310,7 @@ class Watchers:
             del self._lengths[length]
 
     def _mark_idle(self, cohort: Cohort) -> None:
-        """Make a cohort that has been sent everything idle, and merge it with the idle one of its prefix, if any."""
+        """Mark a cohort that has been sent everything as idle. Merge it with any idle cohort of the same prefix."""
         idle = self._idle_on_keys if cohort.is_exact else self._idle
         other = idle.get(cohort.prefix)
         if other is not None:
@@ -311,7 +325,9 @@ class Watchers:
     # ---- writing
 
     def step(self) -> bool:
-        """Do one slice of writes. Returns whether there is more to do at once."""
+        """Write to watchers until the budget ``SLICE_WRITES`` is used up. Returns whether there is more to do
+        at once.
+        """
         self._budget = SLICE_WRITES
         while self._leaving and self._budget > 0:
             watcher, why = self._leaving.pop()
@@ -356,7 +372,7 @@ class Watchers:
         return False
 
     def _take_cached(self, cohort: Cohort) -> bool:
-        """Give the cohort the chunk that another has got at its place. Returns False if there is none."""
+        """Give the cohort the cached chunk of events for its prefix and position. Returns False if there is none."""
         if not cohort.is_catching_up:
             return False
         cached = self._cache.get((cohort.prefix, cohort.is_exact, cohort.place))
@@ -410,7 +426,7 @@ class Watchers:
             self._halted[watcher] = self._beats
 
     def end(self, watcher: Watcher, words: bytes) -> None:
-        """End a watch with ``words`` as its last data."""
+        """Send ``words``, the encoded last event, to the watcher and end its watch."""
         self._budget -= 1
         self._leave_cohort(watcher)
         self._halted[watcher] = self._beats  # Abort the connection later if it does not read ``words``.
@@ -429,7 +445,7 @@ class Watchers:
     # ---- heartbeats and timeouts
 
     def beat(self) -> bool:
-        """Count a beat of ``BEAT_S``, and schedule the heartbeats that are due. Returns whether any are."""
+        """Count one timer tick of ``BEAT_S``, and schedule the heartbeats that are due. Returns whether any are due."""
         self._beats += 1
         if self._beats % HALTED_CHECK_BEATS == 0:
             self._check_halted()

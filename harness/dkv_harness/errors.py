@@ -37,7 +37,10 @@ class AdapterCode:
 
 
 class AdapterBug(Exception):
-    """An adapter broke its contract. It is not a HarnessError, because polling loops would retry after one of those."""
+    """Raised if an adapter (the class that runs another system under test) violates its interface contract.
+
+    It is not a HarnessError, because polling loops catch HarnessError and retry.
+    """
 
 
 _MEANINGS = {

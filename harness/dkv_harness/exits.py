@@ -48,7 +48,10 @@ class Results:
                 print(f"dkv-harness: {what} could not be written: {why}", file=sys.stderr)
 
     def code(self, verdict: int) -> int:
-        """Return the exit code: ``verdict``, or TROUBLE if a result was not written. A violation is always reported."""
+        """Return the exit code: ``verdict``, or TROUBLE if some result could not be written.
+
+        The exit code for a violation is returned even then.
+        """
         return verdict if self.whole or verdict == VerdictExit.INVALID else VerdictExit.TROUBLE
 
 

@@ -24,13 +24,13 @@ CLIENTS = "clients"
 """The name that stands for all clients, and the testbed itself, as one end of a link."""
 
 acting_process: ContextVar[int | None] = ContextVar("acting_process", default=None)
-"""The id of the history's process (logical client) for which the current task is acting.
+"""The process number (logical client in the history) for which the current task is sending an operation.
 
-It serves protocols in which clients have names.
+It is needed for protocols in which each client has a name.
 """
 
 Token = Any
-"""A key's version, as a cas names it: a number of whichever type the adapter uses.
+"""A key's version, as it is passed to a compare-and-set: a number of whichever type the system's adapter uses.
 
 It is declared as ``Any`` because code compiled by mypyc would reject a float where an int is declared, and round an int
 where a float is declared.
@@ -47,9 +47,9 @@ class Ability(StrEnum):
     SHAPE = "shape"
     """Add delay, jitter, loss, duplication, reordering or a bandwidth limit to directed links (see ``Shape``)."""
     SORT = "sort"
-    """Shape only some kinds of messages (``Shape.messages``)."""
+    """Delay, drop or duplicate only certain types of Raft messages (``Shape.messages``)."""
     CLIENTS = "clients"
-    """Shape the links between clients and nodes."""
+    """Add delay, loss or other degradations to the links between clients and nodes."""
     RESET = "reset"
     """Reset a node's TCP connections."""
     CLOCK = "clock"
@@ -62,8 +62,9 @@ class Ability(StrEnum):
     MEMBERS = "members"
     """Add and remove members, make them leave, and transfer leadership."""
     DAMAGE = "damage"
-    """The system is meant to survive damaged files, so ``all`` includes the fault family ``corruption``. For other
-    systems that family can be requested by name.
+    """The system is meant to survive damaged files, so ``--faults all`` includes the fault family ``corruption``.
+
+    For a system without this ability, that family can still be requested by name.
     """
 
 
@@ -190,7 +191,7 @@ class System(Protocol):
         ...
 
     def client(self, timeout_s: float) -> Client:
-        """Create a client that uses all nodes, in an order of its own."""
+        """Create a client that uses all nodes. Each client tries the nodes in its own order."""
         ...
 
     async def survey(self, *, digests: bool = False) -> Survey:
@@ -233,7 +234,9 @@ class System(Protocol):
         ...
 
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
-        """Give a node's disk exactly these faults (Ability.DISK), as ``Operator.set_disks`` does."""
+        """Replace the faults of a node's disk with ``faults``, as ``Operator.set_disks`` does. It needs
+        ``Ability.DISK``.
+        """
         ...
 
     def crashes(self) -> Sequence[str]:
@@ -242,7 +245,7 @@ class System(Protocol):
 
 
 class Network(Protocol):
-    """Cuts and shapes the links between nodes.
+    """Injects faults into the links between nodes: cuts, and degradations such as delay or loss (``Shape``).
 
     It provides Ability.CUT and Ability.SHAPE. ``name`` is "kernel" if the kernel's network does the work, or "hook" if
     the nodes' own transport does.
@@ -254,10 +257,11 @@ class Network(Protocol):
     async def set_links(
         self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
     ) -> None:
-        """Cut and shape exactly these links from now on, as the act ``verb`` on ``names``.
+        """Replace all link faults with these ``cuts`` and degradations (``shapes``).
 
-        A cut drops all traffic, also on open connections, and neither end is notified. With the verb "" the state is
-        only sent again, which is no act. Changes take effect in the order of the calls.
+        A cut drops all traffic, also on open connections, and neither end is notified. The call is logged as the action
+        ``verb`` on the nodes ``names``. If ``verb`` is "", the same state is only sent again, and nothing is logged.
+        Changes take effect in the order of the calls.
         """
         ...
 
@@ -291,8 +295,9 @@ class Members(Protocol):
     async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> bool | None:
         """Ask the node ``at`` to remove the node ``name``, even if ``at`` is not the leader or has no majority.
 
-        Returns when the node has answered or the request has timed out. It never raises. Unless it returns True, the
-        outcome is unknown. ``within_s`` is the timeout that the node is told to use instead of its default.
+        Returns when the node has answered or the request has timed out. It never raises. True means that the node was
+        removed, and any other result means that the outcome is unknown. ``within_s`` is a timeout that the node ``at``
+        uses instead of its default.
         """
         ...
 
@@ -320,14 +325,17 @@ class Backups(Protocol):
         ...
 
     async def restored(self, file: Path, examine: Callable[[Any], Awaitable[None]] | None = None) -> Mapping[str, str]:
-        """Restore the backup into a new cluster, and return all its keys and values. ``examine`` then gets its system.
+        """Restore the backup ``file`` into a new cluster, and return all keys and values of that cluster.
 
-        Raises Unrestorable if the system rejects the file, and HarnessError if the testbed itself fails.
+        If ``examine`` is given, it is then called with the new cluster's ``System``. Raises Unrestorable if the system
+        rejects the file, and HarnessError if the testbed itself fails.
         """
         ...
 
     def client(self, timeout_s: float) -> Client:
-        """Create a client that stores keys and values unchanged, whatever the workload."""
+        """Create a client that stores keys and values exactly as given, without any encoding that the workload would
+        add.
+        """
         ...
 
 

@@ -1,1 +1,1 @@
-"""Which requests a node takes on, and when: its limits, and the queue of large requests."""
+"""Admission control: a node's request limits, and the queues in which large requests wait."""

@@ -1,9 +1,11 @@
-"""Lets bulk requests wait, as ``fair_queue`` decides, and tells the operator of overload.
+"""Queues large (*bulk*) requests in the order that ``fair_queue`` decides, and logs overload.
 
-A request with a large body passes two queues. It waits for memory with its body unread, which slows its sender at no
-cost. Then it waits for a share of the work. So a slow upload holds memory, but delays no other request's work.
+A request with a large body passes two queues. First it waits for memory with its body unread, which slows its sender at
+no cost to the node. Then it waits for a share of the node's capacity for work. So a slow upload holds memory, but
+delays no other request's work.
 
-A request that another node is to serve gives its share of this node's work back, and waits for one of that node's.
+A request that must be forwarded releases its share of this node's capacity, and waits for a share of the target node's
+capacity.
 """
 
 from __future__ import annotations
@@ -19,52 +21,69 @@ from dkv.runtime.clock import NEVER, Clock
 from dkv.runtime.counters import QueueMeter
 
 TICK_S: Final = 0.05
-"""How often the queues are searched for requests to refuse, while any waits."""
+"""The interval at which the queues are searched for requests to refuse, as long as any request is waiting."""
 
 UNREAD_MAX: Final = 512
 READ_MAX: Final = 1024
-"""How many requests may wait for memory, and for work. The first kind holds up to 400 KB in buffers, and
-the second up to 128 KB that are not counted as memory. A small node lets fewer wait, but only of those that hold much.
+"""How many requests may wait for memory (``UNREAD_MAX``), and how many for their turn to run (``READ_MAX``).
+
+A request that waits for memory holds up to 400 KB in buffers. A request that waits to run holds up to 128 KB that are
+not counted against the memory limit. A small node lowers both limits, but only for requests that hold large buffers.
 """
 
 PEER_SPARE_SHARE: Final = 0.4
-"""A request is forwarded only while it has this much of its timeout left, since it waits again at the other node."""
+"""The fraction of its timeout that a request must have left to be forwarded.
+
+The request needs that time because it waits again at the other node.
+"""
 
 SPARE_SHARE: Final = 0.1
 SPARE_FACTOR: Final = 4.0
-"""A request starts only while it has a tenth of its timeout left, and four times its usual duration. With less, it
-might well end as ``unknown``.
+"""The time that a queued request must have left to be started.
+
+It needs a tenth of its timeout (``SPARE_SHARE``) and four times its usual duration (``SPARE_FACTOR``). With less time,
+it would be likely to end with the outcome ``unknown``.
 """
 
 STALLED_S_MIN: Final = 0.2
-"""A request that has run for this long, and for ``SPARE_FACTOR`` times its usual duration, gives up its share. It waits
-for something else, such as a group without a leader, and must not hold up the requests for other groups.
+"""The minimum running time after which a request counts as stalled and releases its share of the capacity.
+
+The request must also have run for ``SPARE_FACTOR`` times its usual duration. Such a request is waiting for something
+else, such as a Raft group without a leader, and must not hold up the requests for other groups.
 """
 
 LATE_TICK_S: Final = 0.02
-"""A tick that is this late shows that the node lacks processor time. Its requests are then slow and not stalled, and to
-start more would only lengthen the log ahead of renewals.
+"""If the periodic check of the queues runs this late, the node is short of CPU.
+
+Its requests then count as slow, not as stalled. Starting more of them would only put more log entries ahead of
+renewals.
 """
 
 OVERLOAD_S: Final = 1.0
 REPORT_S: Final = 10.0
-"""A node is *overloaded* for ``REPORT_S`` after a refusal or a wait of ``OVERLOAD_S``, and logs that once as often."""
+"""How long a node counts as overloaded after it refused a request, or a request waited for ``OVERLOAD_S``.
+
+The node also logs the overload at most once in this time.
+"""
 
 _logger = logging.getLogger("dkv.api")
 
 
 class Work(FairQueue):
-    """The queue for one node's work, whose capacity follows its ``window``."""
+    """The queue of the large requests that one node is to serve. Its capacity follows the size of ``window``."""
 
     def __init__(self) -> None:
         super().__init__(WINDOW_MIN, READ_MAX)
         self.window = Window()
         self.full_at = -NEVER
-        """When a job last found no room."""
+        """The last time at which a job could not start because the capacity was used up."""
 
 
 class Bulk:
-    """The queues of one node. ``memory_bytes`` is the room for bodies, and ``waiting_fraction`` as in ``Limits``."""
+    """One node's queues for large requests.
+
+    ``memory_bytes`` is the memory available for request bodies. ``waiting_fraction`` is described in ``Limits``.
+    """
 
     def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter, waiting_fraction: float = 1.0) -> None:
         self._clock = clock
@@ -88,7 +107,7 @@ class Bulk:
         return self._meter.waiting
 
     def try_start(self, job: Job) -> bool:
-        """Give the job a share of the work, unless it would have to wait."""
+        """Start the job if it does not have to wait for capacity, and return whether it was started."""
         now = self._clock.now()
         if self.work.try_start(job, now):
             return True
@@ -98,9 +117,9 @@ class Bulk:
     async def wait(
         self, queue: FairQueue, job: Job, arrived_at: float, deadline: float, caller: str, *, holds_much: bool
     ) -> None:
-        """Wait until the job has started, or raise ``Busy``. In either case ``leave`` must follow.
+        """Wait until the job has started, or raise ``Busy``. In either case the caller must call ``leave`` later.
 
-        ``holds_much`` says that the request meanwhile holds a large buffer, which is not counted as memory.
+        ``holds_much`` says that the waiting request holds a large buffer that is not counted against the memory limit.
         """
         now = self._clock.now()
         if queue.try_start(job, now):
@@ -143,7 +162,7 @@ class Bulk:
             self._meter.waiting -= 1
 
     def leave(self, queue: FairQueue, job: Job, *, has_succeeded: bool = False) -> None:
-        """End a job. Only a success tells how long such work takes."""
+        """Remove a job from its queue. Only a successful job updates the estimate of how long such jobs take."""
         now = self._clock.now()
         if has_succeeded and isinstance(queue, Work):
             queue.window.record(job, now, is_full=bool(queue.waiting) or queue.full_at >= job.started_at)

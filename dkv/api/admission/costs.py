@@ -7,13 +7,19 @@ from typing import Final
 from dkv.api.admission.fair_queue import WINDOW_MIN, Job
 
 BYTES_PER_UNIT: Final = 800
-"""A value of 1 MB takes a cluster about as long as a batch of 1,000 keys of 100 bytes."""
+"""How many bytes count as one unit of cost.
+
+A value of 1 MB takes a cluster about as long as a batch of 1,000 keys of 100 bytes.
+"""
 
 READS_PER_UNIT: Final = 4
-"""A read costs less than a write, since it involves one node and no disk."""
+"""How many reads count as one unit of cost. A read is cheaper than a write: it needs one node and no disk."""
 
 CHEAP_MAX: Final = 8
-"""A request of up to this cost is *cheap*: its work is about that of its HTTP. Only a count limits such requests."""
+"""A request of up to this cost is *cheap*: serving it takes about as much work as its HTTP handling.
+
+Cheap requests are limited only by their number.
+"""
 
 CHEAP_BYTES: Final = 256
 """A body up to this size is cheap, whatever it holds."""
@@ -21,8 +27,11 @@ CHEAP_BYTES: Final = 256
 FORWARDED_FACTOR: Final = 3
 FORWARDED_MIN: Final = WINDOW_MIN // 64
 FORWARDED_MAX: Final = WINDOW_MIN // 2
-"""A follower fills a third of the leader's window, since other nodes send too, with 2 to 64 requests. Each takes a
-connection: seven for values of 100 KB. A long link makes the window grow.
+"""The factor and the bounds for the cost of a forwarded request.
+
+The *window* is the total cost that may run at once. With these values a follower fills a third of the leader's window,
+since other nodes forward too, and has 2 to 64 requests in flight. Each request takes a connection, so values of 100 KB
+take seven connections. A link with a high latency makes the window grow.
 """
 
 _RENEWALS: Final = -1
@@ -30,7 +39,10 @@ _READS: Final = -2
 
 
 def of_length(size_bytes: int) -> Job:
-    """The job of reading a body into memory. Its cost is in bytes, and its class that of a value of this size."""
+    """Return the job of reading a body into memory.
+
+    The job's cost is the size in bytes. Its cost class is the same as for writing a value of this size.
+    """
     return Job(_class_of(size_bytes // BYTES_PER_UNIT), size_bytes)
 
 
@@ -45,22 +57,22 @@ def of_body(body: bytes, *, is_single: bool) -> Job | None:
 
 
 def of_renewals(locks: int) -> Job | None:
-    """The job of renewing so many locks, or None if it is cheap."""
+    """Return the job of renewing this number of locks, or None if that is too cheap to be queued."""
     return Job(_RENEWALS, locks) if locks > CHEAP_MAX else None
 
 
 def of_reply(keys: int, size_bytes: int) -> Job | None:
-    """The job of reading so many keys and bytes, or None if it is cheap."""
+    """Return the job of reading this number of keys and bytes, or None if that is too cheap to be queued."""
     cost = (keys + size_bytes // BYTES_PER_UNIT) // READS_PER_UNIT
     return Job(_READS - _class_of(cost), cost) if cost > CHEAP_MAX else None
 
 
 def of_forwarding(job: Job) -> Job:
-    """The job of having another node do ``job``."""
+    """Return the job of forwarding the request that ``job`` stands for to another node."""
     cost = FORWARDED_FACTOR * job.cost
     return Job(job.kind, max(FORWARDED_MIN, min(cost, FORWARDED_MAX)))
 
 
 def _class_of(cost: int) -> int:
-    """The costs of one class differ by a factor of four at most."""
+    """Return the cost class of ``cost``. The costs within one class differ by a factor of four at most."""
     return cost.bit_length() // 2

@@ -1,14 +1,17 @@
-"""Decides when *bulk* requests are served, and which of them are refused. Does no I/O.
+"""Decides when large (*bulk*) requests are served, and which of them are refused. Does no I/O.
 
-Order is fixed once a write is in the log, so the queue stands before it. Two large writes at a time keep a cluster
-busy, and more would only lengthen the wait of every cheap request behind them. Cheap requests are never queued here.
+The order of writes is fixed once they are in the Raft log, so they are queued before they enter the log. Two large
+writes at a time keep a cluster busy, and more would only lengthen the wait of every cheap request behind them. Cheap
+requests are never queued here.
 
-Callers cannot be told apart behind a balancer, but costs can. So requests are sorted into *classes* by their cost, and
-the classes share the capacity equally. Within a class, *flows* take turns, and each flow keeps its order of arrival. A
-flow is the requests of one caller, as far as that is known, with about the same timeout. In a single queue, a flood
-would keep the wait just below its own timeout, and shut out every caller with a shorter one.
+Behind a load balancer, callers cannot be told apart, but the costs of requests can. So requests are sorted into
+*classes* by their cost, and the classes share the capacity equally. Within a class, *flows* take turns, and each flow
+keeps its order of arrival. A flow consists of the requests that have the same caller, as far as the caller is known,
+and about the same timeout. With a single queue, a flood of requests would keep the wait just below the flood's timeout,
+and shut out every caller with a shorter timeout.
 
-Invariant: a class that has a waiting job has a running one. So no class starves, and none waits behind another.
+Invariant: a class that has a waiting job also has a running job. So no class starves, and no class waits behind
+another.
 """
 
 from __future__ import annotations
@@ -21,28 +24,40 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 WINDOW_MIN: Final = 2700
-"""The cost (see ``costs``) that may run at once: two batches of 1,024 keys, or two values of 1 MiB."""
+"""The minimum total cost (see ``costs``) that may run at once: two batches of 1,024 keys, or two 1 MiB values."""
 
 SHARED_S: Final = 0.5
-"""For this long after a cheap request, the window is smaller by one of those two. That costs bulk work about a fifth of
-its rate, and halves the time that a cheap request takes.
+"""For this long after a cheap request, the cost that may run at once is reduced by half of ``WINDOW_MIN``.
+
+That costs large requests about a fifth of their throughput, and halves the latency of cheap requests.
 """
 
 QUEUEING_FACTOR: Final = 1.3
-"""A job that took this much longer than the quickest of its class has met a queue, in the log or for a processor."""
+"""A job that took more than this factor times as long as the fastest of its class counts as delayed.
+
+It has waited in a queue, either in the Raft log or for the CPU.
+"""
 
 EPOCH_S: Final = 10.0
-"""The window shrinks to ``WINDOW_MIN`` for a moment this often, to measure the quickest times without a queue."""
+"""The interval at which the ``Window`` briefly shrinks to ``WINDOW_MIN``.
+
+That lets it measure the shortest durations of jobs without any queueing.
+"""
 
 USUAL_S: Final = 0.05
-"""The duration that is assumed until a job has ended."""
+"""The duration that is assumed for a job until a real duration has been measured."""
 
 SAMPLES: Final = 16
-"""The length of the moving averages. A flow's pace is not trusted before it has been measured so often."""
+"""The number of samples in the moving averages.
+
+A flow's mean time between two starts is not trusted until it has been measured this many times.
+"""
 
 DRAIN_FACTOR_MAX: Final = 2.5
-"""A refusal expects its flow to drain within this many times what the job could wait for. The pace of a young flow may
-be that of one slow start, which a full queue would turn into minutes.
+"""Caps a flow's estimated time to drain at this many times the wait that a refused job could afford.
+
+The estimate sets the job's ``retry_after_s``. For a new flow it may rest on a single slow start, which would grow to
+minutes when multiplied by the length of a full queue.
 """
 
 
@@ -65,7 +80,7 @@ class Job:
 
 
 class _Flow:
-    """Jobs that wait in order. ``pace_s`` is the mean time between two starts."""
+    """One caller's waiting jobs with similar timeouts, in order. ``pace_s`` is the mean time between two starts."""
 
     def __init__(self, now: float) -> None:
         self.jobs: OrderedDict[Job, None] = OrderedDict()
@@ -84,19 +99,20 @@ class _Flow:
         return len(self.jobs) * (self.pace_s if self.starts else USUAL_S)
 
     def put_off(self, now: float, limit_s: float) -> float:
-        """Return how much later than the first a further job should return, of those that found the queue full.
+        """Return the extra retry delay for one more job that was refused because the queue is full.
 
-        They then return at the pace at which they can be served. All at once, most would send their bodies in vain.
+        The delays space the retries out at the pace at which they can be served. If all refused requests came back at
+        once, most of them would send their bodies in vain.
         """
         later_s = min(limit_s, max(0.0, self._returns_until - now))
         self._returns_until = now + later_s + (self.pace_s if self.starts else USUAL_S)
         return later_s
 
     def late_jobs(self, now: float, later_s: float) -> list[Job]:
-        """Return the jobs whose time is over, and the newest one that will not start in time.
+        """Return the jobs that are past their ``start_by``, and the newest job that is predicted to miss it.
 
-        Only one of those, because a caller that ignores ``Retry-After`` sends its megabyte again at once, whereas a
-        request that waits costs no processor time.
+        Only one job is refused on a prediction, because a caller that ignores ``Retry-After`` sends its large body
+        again at once, whereas a waiting request costs no CPU time.
         """
         if self.starts < SAMPLES:
             return [job for job in self.jobs if job.start_by <= now]
@@ -112,7 +128,7 @@ class _Flow:
 
 
 class _Class:
-    """The jobs of one kind. ``flows`` has those that wait, and the first flow is served next."""
+    """The jobs of one cost class. ``flows`` holds the waiting jobs, and its first flow is served next."""
 
     def __init__(self) -> None:
         self.flows: dict[str, _Flow] = {}
@@ -120,9 +136,10 @@ class _Class:
 
 
 class FairQueue:
-    """Shares a ``capacity``, of work or of memory, among jobs.
+    """Shares a ``capacity`` of work or of memory among jobs.
 
-    Once ``waiting_max`` jobs wait, a flow that has more than its share of them gets no more.
+    Once ``waiting_max`` jobs are waiting, new jobs are refused for each flow (one caller's jobs) that has more than an
+    equal share of the waiting jobs.
     """
 
     def __init__(self, capacity: int, waiting_max: int) -> None:
@@ -144,9 +161,9 @@ class FairQueue:
         return True
 
     def add(self, job: Job, now: float, timeout_s: float, fraction: float = 1.0) -> bool:
-        """Let a job wait that ``try_start`` did not start, or refuse it and return False.
+        """Queue a job that ``try_start`` did not start and return True, or refuse it and return False.
 
-        For this job the queue is full at ``fraction`` of its length.
+        For this job, the queue counts as full at ``fraction`` of its maximum length.
         """
         flows = self._classes[job.kind].flows
         job.flow = f"{job.caller} {math.frexp(timeout_s)[1]}"
@@ -162,7 +179,7 @@ class FairQueue:
         return job in self.waiting
 
     def remove(self, job: Job, now: float) -> list[Job]:
-        """Forget a job, whether it runs, waits or was removed before. Returns the jobs that start in its place."""
+        """Remove a job, whether it is running, waiting or already removed. Return the jobs that start in its place."""
         if job in self.running:
             del self.running[job]
             self._classes[job.kind].running_cost -= job.cost
@@ -183,14 +200,14 @@ class FairQueue:
 
     @property
     def drain_s(self) -> float:
-        """How long the longest flow takes to drain."""
+        """The longest time that any flow is estimated to need until all its waiting jobs have started."""
         return max([0.0, *[flow.drain_s for flow in self._flows() if flow.starts >= SAMPLES]])
 
     def _flows(self) -> list[_Flow]:
         return [flow for each in self._classes.values() for flow in each.flows.values()]
 
     def _start_next(self, now: float) -> Job | None:
-        """Start the next job of the class that has least running, if there is room."""
+        """Start the next job of the class with the lowest running cost, if the capacity allows it."""
         least = min([each for each in self._classes.values() if each.flows], key=lambda each: each.running_cost)
         flow = next(iter(least.flows.values()))
         job = next(iter(flow.jobs))
@@ -203,7 +220,11 @@ class FairQueue:
         return job
 
     def _refuse(self, job: Job, later_s: float) -> None:
-        """Tell a waiting job when its flow will have drained to half of what the job could wait for."""
+        """Remove a waiting job from the queue as refused, and set its ``retry_after_s``.
+
+        The retry is timed for when the wait in the job's flow will have fallen to half of the wait that the job could
+        afford.
+        """
         patience_s = job.start_by - job.queued_at
         drain_s = min(self.waiting[job].drain_s + later_s, DRAIN_FACTOR_MAX * patience_s)
         job.retry_after_s = max(2 * USUAL_S, drain_s - patience_s / 2)
@@ -227,15 +248,16 @@ class FairQueue:
 
 
 class Window:
-    """How much work may run at once. As in TCP Vegas, the ``size`` grows while that makes no job slower.
+    """The total cost that may run at once. As in TCP Vegas, ``size`` grows as long as jobs get no slower.
 
-    So it stays small where processors or disks are the limit, and grows where the majority is far away.
+    So the window stays small where CPUs or disks are the limit, and grows where the round trip to a majority of the
+    nodes is long.
     """
 
     def __init__(self) -> None:
         self._size = self._former_size = WINDOW_MIN
         self.cheap_count = 0
-        """The owner counts the cheap requests here."""
+        """The number of cheap requests since the last call of ``size``. The window's owner increments it."""
         self._shared_until = -NEVER
         self._epoch_at = -NEVER
         self._quickest_s: dict[int, float] = {}
@@ -252,7 +274,7 @@ class Window:
         return self._usual_s.get(job.kind, USUAL_S)
 
     def record(self, job: Job, now: float, *, is_full: bool) -> None:
-        """Note a job that has succeeded. ``is_full`` says that the window has held others back."""
+        """Adapt the window to the duration of a successful job. ``is_full`` says that other jobs had to wait."""
         took_s = now - job.started_at
         usual_s = self.usual_s(job)  # It rises faster than it falls, since too low a value leaves writes in doubt.
         self._usual_s[job.kind] = usual_s + (took_s - usual_s) / (SAMPLES / 4 if took_s > usual_s else SAMPLES)

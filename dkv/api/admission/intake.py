@@ -1,15 +1,16 @@
-"""Bounds the time that one pass of the event loop spends on reading requests.
+"""Bounds the time that one pass (iteration) of the event loop spends on reading requests.
 
-A pass reads every socket that has data before it runs any timer or turn. With thousands of uploads that takes longer
-than followers wait for a heartbeat. So once a pass has read for long, the connections on which much is waiting are
-*held*: their bytes stay in the kernel, and a few of them are released in each later pass, oldest first. Connections
-with small requests, such as probes and renewals of locks, are read as ever. They are held only if small requests
-themselves make a pass long, and are then released by the hundreds.
+A pass reads every socket that has data before it runs any timer or any Raft work. With thousands of uploads, that takes
+longer than followers wait for a heartbeat. So once a pass has been reading for too long, the connections with much
+unread data are *held*: their bytes stay in the kernel, and each later pass releases a few of these connections, oldest
+first. Connections with small requests, such as probes and lock renewals, are read as usual. They are held only if the
+small requests themselves make a pass long, and are then released several hundred at a time.
 
-The connections on which other nodes forward are not held. Their requests have waited there already, and their timeouts
-run, so holding them would leave writes in doubt.
+Connections on which other nodes forward requests are not held. These requests have already waited at the other node,
+and their timeouts are running, so holding them would leave writes with an unknown outcome.
 
-Invariant: a held connection is released after a bounded number of passes, and is then read only if its protocol wants.
+Invariant: a held connection is released after a bounded number of passes. Reading then resumes only if the connection's
+protocol has not paused it too.
 """
 
 from __future__ import annotations
@@ -29,26 +30,42 @@ LARGE_BYTES: Final = 16 * 1024
 
 READING_S: Final = 0.01
 READS_MIN: Final = 32
-"""Connections are held once a pass has read for ``READING_S``, a tenth of a heartbeat, and has made ``READS_MIN`` large
-reads. Fewer are not worth a system call for each open connection.
+"""Connections are paused once an event loop pass has read for ``READING_S`` and made ``READS_MIN`` large reads.
+
+``READING_S`` is a tenth of the heartbeat interval. Fewer reads do not justify a system call for each open connection.
 """
 
 RELEASES_PER_PASS: Final = 8
-"""For each of the two queues of large requests. Few enough that their reads seldom cause the next holding."""
+"""How many paused connections each of the two queues of large requests resumes per event loop pass.
+
+The number is low enough that their reads seldom cause connections to be paused again.
+"""
 
 SMALL_READING_S: Final = 0.05
 SMALL_READS_MIN: Final = 256
-"""Small requests are held once a pass has read for half a heartbeat, and has made so many small reads."""
+"""Connections with small requests are paused after this many small reads in one event loop pass.
+
+The pass must also have been reading for half a heartbeat interval.
+"""
 
 SMALL_READS_UNTIMED: Final = 64
-"""The timing of a pass begins at this many small reads, so that most reads pay for no clock and no callback."""
+"""An event loop pass is timed only after this many small reads.
+
+So most reads need neither a clock reading nor a callback.
+"""
 
 SMALL_RELEASES_PER_PASS: Final = 512
 SMALL_BYTES_PER_PASS: Final = 2 * 1024 * 1024
-"""A pass releases small requests up to both limits. Serving or refusing so many takes about ``SMALL_READING_S``."""
+"""The limits, in number and in bytes, on the paused small requests that one event loop pass resumes.
+
+Serving or refusing that many takes about ``SMALL_READING_S``.
+"""
 
 EXEMPT_MAX: Final = 128
-"""So many connections that have last forwarded large requests are not held. Any caller can claim to be a node."""
+"""How many connections are exempt from being paused because they most recently forwarded large requests.
+
+The number is limited because any caller can claim to be a node.
+"""
 
 
 class Reader(Protocol):
@@ -61,16 +78,18 @@ class Reader(Protocol):
 
     @property
     def has_begun(self) -> bool:
-        """Whether a request has been read, at least in part, and is not over."""
+        """Whether the connection has a request that has been read, at least in part, and is not finished yet."""
         ...
 
 
 class Intake:
-    """Holds and releases the connections of one port, which ``transports`` lists. Their protocols are ``Reader``s.
+    """Pauses (*holds*) and resumes (*releases*) reading on the connections of one port.
 
-    Connections whose request has begun have a queue of their own. Their timeouts run, and they take memory, so they
-    must not wait behind thousands of new ones. Each pass also releases the newest connection, so that a large batch of
-    renewals that comes after a burst does not wait for all of it.
+    ``transports`` lists the connections, whose protocols must implement ``Reader``.
+
+    Connections whose request has begun have a separate queue. Their timeouts are running and they take memory, so they
+    must not wait behind thousands of new connections. Each pass of the event loop also releases the newest connection,
+    so that a large batch of renewals that arrives after a burst does not wait for the whole burst.
     """
 
     def __init__(self, clock: Clock, transports: Callable[[], Iterable[asyncio.Transport]]) -> None:
@@ -79,9 +98,12 @@ class Intake:
         self._begun: dict[asyncio.Transport, int] = {}
         self._new: dict[asyncio.Transport, int] = {}
         self._small: dict[asyncio.Transport, int] = {}
-        """Each queue has its connections, oldest first, with the bytes that waited when they were held."""
+        """The queues of paused connections, oldest first. Each value is the number of bytes unread at the pause."""
         self._released: set[asyncio.Transport] = set()
-        """The small ones that this pass has released. They are not held again, or busier ones could starve them."""
+        """The connections with small requests that were resumed in this pass of the event loop.
+
+        They are not paused again in this pass, since busier connections could otherwise starve them.
+        """
         self._exempt: dict[asyncio.Transport, None] = {}
         self._large_reads = 0
         self._large_began_at = 0.0
@@ -164,7 +186,10 @@ def _release(queue: dict[asyncio.Transport, int], chosen: Iterable[asyncio.Trans
 
 
 def unread_bytes(transport: asyncio.Transport) -> int:
-    """How much the kernel has received on this connection, or 0 if it is broken, which its next read will show."""
+    """Return the number of unread bytes that the kernel has received on this connection.
+
+    Returns 0 for a broken connection. The next read will report the error.
+    """
     try:
         count = fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.FIONREAD, bytes(4))
     except OSError:

@@ -1,4 +1,4 @@
-"""The limits of the HTTP server with their reasons, and ``Admission``, which enforces those on requests in flight."""
+"""The limits of the HTTP server, and ``Admission``, which enforces the limits on requests in flight."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ BATCH_COMMANDS_MAX: Final = 1024
 """The maximum number of commands in a batch. They become one log entry, and are applied without a pause."""
 
 TIMEOUT_S_MIN = 0.01
-"""The least ``X-DKV-Timeout``. A request never succeeds in under 10 ms."""
+"""The minimum ``X-DKV-Timeout``. A request never succeeds in under 10 ms."""
 TIMEOUT_S_MAX = 60.0
-"""The greatest ``X-DKV-Timeout``. A request that waits for over a minute only ties up memory."""
+"""The maximum ``X-DKV-Timeout``. A request that waits for over a minute only ties up memory."""
 
 AFTER_WAIT_S: Final = 0.9
-"""How long a request may take beyond its time to wait for a key or a lock, as for a last read."""
+"""The extra time that a request gets after its wait for a key or a lock, for example for a final read."""
 
 REPLY_VALUE_BYTES_MAX = 32 * 1024 * 1024
 """The limit for the total size of the values in one reply. 1024 gets of 1 MiB each would be a gigabyte, and stall the
@@ -33,8 +33,10 @@ value when it applies the entry, and the reply cannot be postponed if the client
 """
 
 SLOW_BODY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The announced size of all bodies that arrive slowly, and have given their places to others. Most of it has not come
-yet. Further slow bodies keep their places, so that none is refused halfway.
+"""The limit for the total announced size of slow uploads that have given up their place in the memory queue.
+
+Most of these bytes have not arrived yet. Beyond the limit, slow uploads keep their places, so that no upload is refused
+halfway.
 """
 
 URL_BYTES_MAX: Final = 16 * 1024
@@ -55,26 +57,31 @@ class Limits:
     body_bytes_max: int = 12 * 1024 * 1024
     """The size limit of a body. A log entry holds 2 MiB, which can grow sixfold as JSON escapes (``\\u0001``)."""
     in_flight_max: int = 1024
-    """Requests in flight at once, besides large ones that wait (``dkv.api.admission.bulk``). Further ones get a 429."""
+    """The maximum number of requests in flight. Further requests get a 429.
+
+    Large requests that wait in the queues of ``dkv.api.admission.bulk`` are not counted.
+    """
     pipelined_max: int = 2048
     """How many pipelined requests, on top of ``in_flight_max``, may be served while an earlier request of their
     connection is in flight. Further ones wait unread. The sum of both limits is below what a Raft group's store
     accepts.
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """The total size of the large bodies in memory."""
+    """The limit for the total size of the large request bodies in memory."""
     waiting_fraction: float = 1.0
-    """The fraction of ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` that holds for requests with large buffers."""
+    """Scales the queue limits ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` for requests that hold large buffers."""
     connections_max: int = CONNECTIONS_MAX
-    """Open connections. Fewer are allowed if the process has fewer descriptors."""
+    """The maximum number of open connections. It is lowered if the process has too few file descriptors."""
     watchers_max: int = 10_000
-    """Open watches, in addition to ``connections_max``. An idle one takes less than 10 KB. With this many, a node
-    already could not send a thousand changes per second to each.
+    """The maximum number of open watches, which do not count against ``connections_max``.
+
+    An idle watch takes less than 10 KB. With this many watches, a node is already unable to send a thousand changes per
+    second to each.
     """
     body_timeout_s: float = 10.0
     """The time for each part of a body to arrive, so that a stalled sender does not count against ``in_flight_max``."""
     write_timeout_s: float = 30.0
-    """The time for a client to read more of its reply, so that one that never reads cannot keep a connection."""
+    """How long a client may go without reading more of its reply. A client that never reads loses its connection."""
     keepalive_timeout_s: float = 75.0
     """How long a connection may wait for the next request's headers. It is longer than clients keep idle connections
     (aiohttp: 15 s), so that the client closes first, and sends no request on a connection that the node is just
@@ -85,17 +92,18 @@ class Limits:
     admin_timeout_s: float = 30.0
     """The default timeout of join, leave, remove and transfer, which wait for a node to catch up."""
     shutdown_delay_s: float = 0.0
-    """How long a node that is to stop or leave goes on serving, until load balancers have turned away from it."""
+    """How long a node keeps serving before it stops or leaves, so that load balancers can stop sending to it."""
     drain_timeout_s: float = 5.0
     """How long a stopping node waits for requests in flight."""
     slow_request_s: float = 1.0
     """A request that takes longer than this is logged."""
 
     def queued_body_bytes(self) -> int:
-        """The size of the bodies in memory from which on further ones wait unread.
+        """The total size of the bodies in memory above which further bodies wait unread.
 
-        The rest is for bodies that do not wait: chunked ones, whose size is not known beforehand, and the first of each
-        class (``fair_queue``). So the rest fits the largest body, unless that would take more than half.
+        The remainder of ``in_flight_body_bytes_max`` is for bodies that do not wait: chunked bodies, whose size is not
+        known beforehand, and the first body of each cost class (``fair_queue``). So the remainder is large enough for
+        the largest allowed body, but never more than half of the total.
         """
         total_bytes = self.in_flight_body_bytes_max
         return total_bytes - max(total_bytes // 4, min(total_bytes // 2, self.body_bytes_max))
@@ -113,7 +121,7 @@ class Admission:
         self.bulk = bulk
         self.in_flight = 0
         self.waiting = 0
-        """The long requests that are not ``in_flight``, but are still to be answered."""
+        """The number of unanswered requests that wait for a key or a lock, and so do not count as ``in_flight``."""
         self._pipelined = 0
         self.body_bytes = 0
         self.slow_body_bytes = 0
@@ -179,7 +187,7 @@ class Admission:
 
     @contextmanager
     def uncounted(self) -> Iterator[None]:
-        """Do not count a request while it waits for a lock or a key. Such waits have limits of their own."""
+        """Exclude a request from ``in_flight`` while it waits for a lock or a key. Such waits have separate limits."""
         self.in_flight -= 1
         self.waiting += 1
         try:

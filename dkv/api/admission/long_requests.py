@@ -1,10 +1,11 @@
-"""Counts and ends the requests that stay open for long: waits for keys, waits for locks, and watches.
+"""Counts and ends long-lived requests: waits for keys, waits for locks, and watches.
 
-Each kind has a ``Room`` with a limit of its own, and does not count among the requests in flight. A request that has a
-task sleeps as a ``LongRequest``, until its answer may have come, its time is over, its caller hangs up or the node
-stops. A watch has no task, and ``dkv.watch.watchers`` writes its end.
+Each kind is counted in a ``Room`` with a separate limit, and not among the requests in flight. A request that has an
+asyncio task sleeps as a ``LongRequest`` until its answer may be ready, its time is over, its caller hangs up or the
+node stops. A watch has no task, so ``dkv.watch.watchers`` writes its final event.
 
-Invariant: one pass of the event loop wakes at most ``SLICE`` requests, so Raft goes on while thousands end together.
+Invariant: one pass of the event loop wakes at most ``SLICE`` requests, so Raft keeps running while thousands of
+requests end together.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from dkv.runtime.clock import Clock
 T = TypeVar("T")
 
 SLICE: Final = 32
-"""Answering this many requests takes about 5 ms."""
+"""The maximum number of waiting requests woken in one event loop pass. Answering them takes about 5 ms."""
 
 TIMER_S: Final = 0.002
 """uvloop counts whole milliseconds, so a timer may fire this much too early."""
@@ -37,7 +38,7 @@ class Caller(Protocol):
 
 
 class HungUp(BadRequest):
-    """The caller has closed its connection, or only its sending side. In that case it still reads this error."""
+    """The caller has closed its connection, or only its sending side. After a half-close it still gets this error."""
 
 
 def hung_up() -> HungUp:
@@ -48,7 +49,10 @@ def hung_up() -> HungUp:
 
 
 class Room(Generic[T]):
-    """The open requests of one kind. ``what`` they do completes "This node lets 100 requests …"."""
+    """The open long-lived requests of one kind, with a limit on their number.
+
+    ``what`` is a verb phrase that completes the error message "This node lets 100 requests …".
+    """
 
     def __init__(self, admission: Admission, what: str, limit: int) -> None:
         self._admission = admission
@@ -85,7 +89,7 @@ class LongRequest:
         self._error: DkvError | None = None
 
     def wake(self, error: DkvError | None = None) -> None:
-        """Let ``sleep`` return, or from now on raise ``error``."""
+        """Make ``sleep`` return. If ``error`` is given, this and every later ``sleep`` raises it instead."""
         self._error = self._error or error
         if not self._is_due:
             self._is_due = True
@@ -103,7 +107,10 @@ class LongRequest:
             raise self._error
 
     async def wait_for_slice(self) -> None:
-        """Wait for a slice, after something that many requests have awaited together."""
+        """Wait for this request's turn among those that the event loop wakes, at most ``SLICE`` per pass.
+
+        Call it after an event that many requests have awaited together.
+        """
         self.wake()
         await self._next_slice()
 
@@ -114,14 +121,14 @@ class LongRequest:
 
 
 class LongRequests:
-    """The rooms of one node."""
+    """All long-lived requests of one node, in one ``Room`` for each kind."""
 
     def __init__(self, admission: Admission, clock: Clock) -> None:
         self._admission = admission
         self._clock = clock
         self._rooms: list[Room[Any]] = []
         self._due: deque[Callable[[], None]] = deque()
-        """The requests to wake. Each is here once at most."""
+        """The callbacks of the requests that are due to be woken. Each request is listed at most once."""
 
     def room(self, what: str, limit: int) -> Room[Any]:
         self._rooms.append(Room(self._admission, what, limit))
@@ -151,7 +158,7 @@ class LongRequests:
             del room.open[request]
 
     def drain(self) -> None:
-        """Tell every open request to go on at another node."""
+        """End every open request with an error that tells its client to continue at another node."""
         for room in self._rooms:
             for end in list(room.open.values()):
                 end(stopping())

@@ -1,1 +1,1 @@
-"""Requests that this node sends on to another node, and sees through a change of leader."""
+"""Forwards requests to other nodes, and retries them across a change of leader."""

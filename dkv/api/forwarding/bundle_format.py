@@ -1,4 +1,7 @@
-"""The messages of ``dkv.api.forwarding.bundles``. They are decoded by their types, so this module is not compiled."""
+"""The message types for *bundles*, the batches of forwarded writes in ``dkv.api.forwarding.bundles``.
+
+Decoding relies on their type annotations, so this module is not compiled.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,16 @@ Answer = tuple[int, str, bytes]
 """The status, header lines and body that the leader would reply by HTTP."""
 
 Answers = list[Answer | None]
-"""One item for each write. None says that the write had no effect, and has to be sent by HTTP."""
+"""One item for each write of a bundle. None means that the write had no effect, and must be sent by HTTP."""
 
 
 class Bundle(Request, frozen=True):
-    """Writes for one Raft group. ``host`` and ``scheme`` are those that the sender's HTTP connection would have.
+    """A batch of forwarded writes for one Raft group.
 
-    A bundle without writes is a probe. If it has an ``id``, it fails unless the bundle with that id is being served.
+    ``host`` and ``scheme`` are the values that the sender's HTTP connection would have.
+
+    A bundle without writes is a probe of the link. A probe with an ``id`` fails unless the leader is serving the bundle
+    with that id.
     """
 
     group: int

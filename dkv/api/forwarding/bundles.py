@@ -1,16 +1,17 @@
 """Forwards the small writes of one pass of the event loop as one request on the peer link: a *bundle*.
 
-Behind a load balancer most writes are forwarded, and a bundle saves writing and parsing HTTP twice more for each. It
-carries the same requests and replies as HTTP would, so callers, logs and metrics see no difference.
+Behind a load balancer most writes are forwarded, and a bundle saves writing and parsing HTTP twice more for each write.
+It carries the same requests and replies as HTTP would, so callers, logs and metrics see no difference.
 ``dkv.api.lane.bundled`` is the leader's side.
 
-The answer shares its link with appends and snapshots, of which megabytes may be queued. So if it is late, the link is
-*probed* with an empty bundle. If that is late too, the writes are sent again by HTTP. So they are if the leader is not
-serving them: it drops answers while it reconnects, as after a renewal of certificates. After any failure a leader gets
-no bundles until it answers a probe in time, which a node of an older version never does.
+The answer shares its link with appends and snapshots, of which megabytes may be queued. So if the answer is late, the
+link is *probed* with an empty bundle. If the probe is late too, the writes are sent again by HTTP. They are also sent
+again if the probe shows that the leader is not serving them: a leader drops answers while it reconnects, for example
+after a renewal of certificates. After any failure, a leader gets no bundles until it answers a probe in time. A node of
+an older version never answers probes.
 
-Invariant: each write in a bundle has an id and a mark, so sending it again does not apply it twice. They are its
-caller's, or those of a stamp (``dkv.api.stamps``).
+Invariant: each write in a bundle has an idempotency id and a log position (*mark*), so sending it again does not apply
+it twice. Both come from the write's caller, or are added by this node (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
@@ -33,25 +34,31 @@ from dkv.sharding.rpc import Rpc
 from dkv.sharding.tasks import Tasks
 
 WRITES_MAX: Final = 128
-"""A small write has under 11 KB with its headers, so a bundle and its answer stay far below the limit of a frame."""
+"""The maximum number of writes in a bundle.
+
+A small write has under 11 KB with its headers, so a bundle and its answer stay far below the size limit of a frame.
+"""
 
 DEADLINE_STEP_S: Final = 0.02
-"""The deadlines in one bundle differ by less than this, which is how precisely the store keeps them too."""
+"""The deadlines of the writes in one bundle differ by less than this. The store keeps deadlines no more precisely."""
 
 LATE_S: Final = 0.2
-"""An answer is late after this time, and so is a probe. It is above the round trip between most regions."""
+"""The answer to a bundle or a probe counts as late after this time, which exceeds most inter-region round trips."""
 
 REMAINING_S_MIN: Final = 0.8
-"""A write with less time is not bundled: after a late answer and a late probe, too little would remain for HTTP."""
+"""The minimum time that a write must have left to be forwarded in a bundle.
+
+With less, a late answer and a late probe would leave too little time to send the write by HTTP.
+"""
 
 PROBE_INTERVAL_S: Final = 1.0
-"""The pause between the probes of a leader that gets no bundles, while there are writes for it."""
+"""The interval at which a leader is probed after a bundle to it has failed, as long as there are writes for it."""
 
 
 class Overdue:
-    """The end of a write whose answer is held up or lost on the link. It may have taken effect.
+    """The result of a bundled write whose answer is delayed or lost on the link. The write may have taken effect.
 
-    ``refusal`` names the leader, which is to be asked again by HTTP.
+    ``refusal`` names the leader, to which the write must be sent again by HTTP.
     """
 
     def __init__(self, refusal: NotLeader) -> None:
@@ -59,14 +66,17 @@ class Overdue:
 
 
 LaneFailure = Relayed | Overdue | DkvError
-"""How an attempt that the lane has made has failed, at this node or at the leader."""
+"""The failure, at this node or at the leader, of an attempt made by dkv's fast HTTP handler (``dkv.api.lane``)."""
 
 OnEnd = Callable[[Response | LaneFailure], None]
 
 
 @dataclass(frozen=True)
 class PeerLinks:
-    """What bundles need of the node. ``identity_of`` takes a node's name, and ``host`` is this node's address."""
+    """The parts of the node that are needed to send bundles to peers.
+
+    ``identity_of`` returns a node's identity for its name. ``host`` is this node's address.
+    """
 
     rpc: Rpc
     tasks: Tasks
@@ -76,7 +86,7 @@ class PeerLinks:
 
 
 class Bundles:
-    """Collects one node's writes into bundles, and knows which leaders take none."""
+    """Collects one node's forwarded writes into bundles, and tracks the leaders that must not be sent bundles."""
 
     def __init__(self, links: PeerLinks, forwarder: Forwarder, leader_changes: LeaderChanges, clock: Clock) -> None:
         self.links = links
@@ -153,7 +163,7 @@ class Bundles:
 
 
 class _Pending:
-    """A bundle that is sent in the next pass of the event loop. It is the ticket of the task that sends it."""
+    """A bundle that will be sent in the next pass of the event loop. It also receives the sending task's result."""
 
     def __init__(self, bundles: Bundles, id: str, leader: LeaderHint, group: int, deadline: float) -> None:
         self.writes: list[Write] = []
@@ -167,7 +177,7 @@ class _Pending:
         self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_late)
 
     def end_if_replaced(self, group: int) -> None:
-        """Wait for the answer only until the group has another leader."""
+        """Stop waiting for the answer as soon as the Raft group has a different leader."""
         self._wait = self._bundles.leader_changes.watch(group, self._leader.id, self._on_replaced)
 
     def complete(self, value: Any) -> None:
@@ -199,7 +209,10 @@ class _Pending:
         self._bundles.links.tasks.spawn(self._watch_link())
 
     async def _watch_link(self) -> None:
-        """Go on waiting for a slow commit, but not for a slow link or a lost answer. The deadline ends this loop."""
+        """Probe the leader while the answer is late, and end the writes as ``Overdue`` if a probe fails.
+
+        So a slow commit is waited for, but a slow link or a lost answer is not. The bundle's deadline ends the loop.
+        """
         while not self._has_ended and await self._bundles.probe(self._leader.id, self._id):
             await asyncio.wait([self._task], timeout=LATE_S)
         if not self._task.done() and self._end():
@@ -208,7 +221,7 @@ class _Pending:
                 on_end(Overdue(refusal))
 
     def _end(self) -> bool:
-        """Stop waiting, and return whether the callers are still to be told."""
+        """Stop waiting for the answer, and return whether the callers' callbacks still have to be called."""
         if self._has_ended:
             return False
         self._has_ended = True
@@ -221,7 +234,7 @@ class _Pending:
 
 
 def _end_of(answer: Answer) -> Response | Relayed:
-    """Pass a success on as it is. An error is parsed, because it may lead to a retry."""
+    """Convert the leader's answer: a success becomes a ``Response``, and an error is parsed for a possible retry."""
     status, head, body = answer
     if status == 200:
         return Response(status, head, body)

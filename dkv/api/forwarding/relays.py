@@ -21,14 +21,17 @@ from dkv.client.transport.stream_aio import Stream
 from dkv.errors import LeaderHint, NotReady
 
 RELAYS_MAX: Final = 128
-"""Concurrent relays at one node. Each takes a task and a second connection, usually for a few seconds."""
+"""The maximum number of watches that one node relays at once.
+
+Each relay takes a task and a second connection, usually for a few seconds.
+"""
 
 SILENCE_S: Final = 20.0
-"""How long the other node may be silent. Nodes of earlier versions send a heartbeat only every 15 s."""
+"""How long a relayed watch may receive nothing. Nodes of earlier versions send a heartbeat only every 15 s."""
 
 _BLOCK_END: Final = b"\n\n"
 _LAST_EVENT: Final = b"event: end\n"
-"""The other node's end event is not passed on, since it would describe the wrong node."""
+"""The start of a watch's final event. A relay drops that event, since it describes the other node."""
 _ID: Final = b"id: "
 
 
@@ -105,6 +108,9 @@ async def _read(stream: Stream) -> bytes:
 
 
 def last_id(blocks: bytes) -> str:
-    """The last id in these whole events, or "". Data cannot be mistaken for an id, since it has no line breaks."""
+    """Return the last event id in ``blocks``, which holds whole events, or "" if there is none.
+
+    An event's data cannot be mistaken for an id line, since the data has no line breaks.
+    """
     ids = [line for line in blocks.split(b"\n") if line.startswith(_ID)]
     return ids[-1].removeprefix(_ID).decode("ascii", "replace") if ids else ""

@@ -1,8 +1,9 @@
-"""Decides whether a node forwards a request, and whether it serves it again after a change of leader. Does no I/O.
+"""Decides whether a node forwards a request, and whether it retries it after a change of leader. Does no I/O.
 
-``failover`` and the lane carry the decisions out.
+``failover`` and dkv's fast HTTP handler (``dkv.api.lane``) carry out the decisions.
 
-Invariant: after an attempt that may have taken effect, a write is sent again only under its stamp (``dkv.api.stamps``).
+Invariant: after an attempt that may have taken effect, a write is sent again only with its *stamp*, the idempotency id
+and log position that keep it from being applied twice (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
@@ -18,24 +19,29 @@ from dkv.protocol import auth
 from dkv.protocol.error_body import kinds_in
 
 HANDOVER_S: Final = 0.25
-"""Until this age any write is served again. A handover takes a few commits. The store waits longer than this for a
-leader, so a node without a majority does not wait twice.
+"""Any write that is younger than this is retried after a change of leader.
+
+A leadership handover takes a few commits. The store itself waits longer than this for a leader, so a node without a
+majority does not wait twice.
 """
 
 ELECTION_S: Final = 3.0
-"""For this long after its first failure, a read or a forwarded write is served again while the node expects a leader:
-two elections with the longest timeout. The time before does not count, since it may have passed in the old leader's
-queues. A write in doubt is sent until its deadline, since only an answer ends the doubt.
+"""How long after its first failure a read or a forwarded write is retried, as long as the node expects a leader.
+
+The time covers two elections with the longest timeout. The time before the first failure does not count, since it may
+have been spent in the old leader's queues. A write with an unknown outcome is retried until its deadline, since only an
+answer can settle the outcome.
 """
 
 PAUSE_S: Final = 0.02
-"""The pause between two attempts, about one handover."""
+"""The pause between two attempts of a request. A leadership handover takes about this long."""
 
 
 class Forwarding:
-    """Which requests a node forwards, instead of redirecting their clients.
+    """Decides which requests a node forwards to the leader, instead of redirecting their clients.
 
-    ``by_default`` is the setting ``on_follower``. ``is_of_page`` says whether an admitted web page has sent a request.
+    ``by_default`` is the setting ``on_follower``. ``is_of_page`` returns whether a request comes from a web page with
+    an allowed origin.
     """
 
     def __init__(self, *, by_default: bool, is_of_page: Callable[[Exchange], bool]) -> None:
@@ -76,15 +82,16 @@ def loses_token(exchange: Exchange) -> bool:
 
 
 def repeats_itself(exchange: Exchange) -> bool:
-    """Whether the caller follows a new leader by itself, and so is better served by a quick refusal.
+    """Whether the caller retries at the new leader by itself, so that a fast refusal serves it better.
 
-    That is a forwarding node, or a client like dkv's own, whose writes have marks and whose reads name the cluster.
+    Such a caller is a forwarding node, or a client like dkv's own, whose writes have ``X-DKV-Mark`` and whose reads
+    name the cluster.
     """
     return FORWARDED_BY in exchange.headers or (MARK if exchange.attempt.is_submitted else CLUSTER) in exchange.headers
 
 
 def may_repeat(exchange: Exchange, error: DkvError, *, is_relayed: bool = False) -> bool:
-    """Whether another attempt is worth considering after an error of this node, or one that another node has sent."""
+    """Whether a retry is worth considering after ``error``. ``is_relayed`` says that another node sent the error."""
     if repeats_itself(exchange):
         return False
     if is_relayed or isinstance(error, NoLeader | LeadershipLost):
@@ -94,9 +101,10 @@ def may_repeat(exchange: Exchange, error: DkvError, *, is_relayed: bool = False)
 
 
 class Repeats:
-    """The attempts of one request. ``is_in_doubt`` says that an attempt before the latest may have taken effect.
+    """The retry state of one request. ``is_in_doubt`` says that an earlier attempt may have taken effect.
 
-    ``mark`` returns a present mark of the log that is not below the given one, if this node knows any.
+    The callback ``mark`` returns a current log position (*mark*) that is not below the given one, if this node knows
+    such a position.
     """
 
     def __init__(self, forwarding: Forwarding, mark: Callable[[int], int | None]) -> None:
@@ -108,9 +116,9 @@ class Repeats:
     def next_attempt(
         self, exchange: Exchange, error: DkvError, *, age_s: float, left_s: float, expects_leader: bool
     ) -> Attempt | None:
-        """Return the attempt that is to follow an error that ``may_repeat``, if any. Raises ``Timeout``.
+        """Return the next attempt, or None, after an error for which ``may_repeat`` is true. Raises ``Timeout``.
 
-        ``age_s`` is the request's age without its upload and its waits in this node's queues.
+        ``age_s`` is the request's age, not counting its upload and its waits in this node's queues.
         """
         stamp = exchange.attempt.stamp
         is_write = exchange.attempt.is_submitted
@@ -133,14 +141,15 @@ class Repeats:
         return Attempt(stamp)
 
     def _may_renew_mark(self, error: DkvError, *, is_waiter: bool) -> bool:
-        """Whether a write that was refused for its stamp's mark may be sent again with a new mark.
+        """Whether a write that was refused with ``MarkExpired`` may be sent again with a new log position (*mark*).
 
-        Without a doubt nothing has run yet: the mark was merely old, as that of a follower which lags. A waiter for a
-        lock may ask anew in any case, since that keeps its place or its grant. Delayed copies still have the old mark.
+        That is safe if no earlier attempt can have taken effect: the mark was merely old, as on a lagging follower. A
+        request that waits for a lock may always be sent again, since it keeps its place in the queue or its granted
+        lock. Delayed copies of the request still carry the old mark.
         """
         return (is_waiter or not self.is_in_doubt) and set(kinds_in(error)) == {MarkExpired}
 
 
 def is_of_change(error: DkvError) -> bool:
-    """Whether another leader may do better, for some command of the request."""
+    """Whether the error, for any command of the request, is of a kind that a retry at another leader may avoid."""
     return any(kind is not None and kind.is_of_change for kind in kinds_in(error))

@@ -1,9 +1,9 @@
-"""Serves the writes that another node has forwarded in a bundle (``dkv.api.forwarding.bundles``).
+"""Serves the writes that another node has forwarded in a batch (``dkv.api.forwarding.bundles``).
 
-Each is authorized, parsed, admitted, counted and logged like a request on a pipelined connection.
+Each write is authorized, parsed, admitted, counted and logged like a request on a pipelined connection.
 
-Invariant: a write is served only if it can join its group's queue at once, so none makes the others wait for more than
-a commit. Any other is *declined*: it has no effect, and the other node sends it by HTTP.
+Invariant: a write is served only if it can join its Raft group's queue at once, so no write delays the others of its
+batch by more than a commit. Every other write is *declined*: it has no effect, and the other node sends it by HTTP.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class _Received:
 
 
 class _BundledWrite(Exchange):
-    """One write of a bundle, which is also the ticket that the store completes."""
+    """One write of a forwarded batch. It is also the callback object (*ticket*) to which the store gives the result."""
 
     __slots__ = ("_routes", "bundle", "is_admitted", "is_pipelined", "place", "plan")
 
@@ -66,7 +66,11 @@ class _BundledWrite(Exchange):
         return self.bundle.host
 
     def forwarded_for(self) -> str:
-        """Only a node can send a bundle, and it passes on only what its trusted proxies said."""
+        """Return the client address that the forwarding node has passed on.
+
+        It is trusted because only a node can send a bundle, and a node passes on only addresses from its trusted
+        proxies.
+        """
         return self.headers.get(FORWARDED_FOR, "")
 
     def complete(self, value: Any) -> None:
@@ -77,7 +81,7 @@ class _BundledWrite(Exchange):
 
 
 class BundledRoutes:
-    """The routes for writes of one key, as they are reached by a peer link."""
+    """Serves single-key writes that arrive in batches (bundles) over a peer link."""
 
     def __init__(self, kv: KeyValueRoutes, handling: Handling, guard: Guard, metrics: Metrics, clock: Clock) -> None:
         self._kv = kv
@@ -137,7 +141,9 @@ class BundledRoutes:
             self._reply(exchange, response)
 
     def refuse(self, exchange: _BundledWrite, error: Exception) -> None:
-        """Reply with the error, or decline a write that may succeed after a wait."""
+        """Reply with the error. If the write could succeed after a wait, decline it instead, so that it is sent by
+        HTTP.
+        """
         if isinstance(error, UnknownToken) or (isinstance(error, DkvError) and may_succeed_alone(error)):
             self._decline(exchange)
         else:

@@ -46,8 +46,9 @@ from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WATCH, WA
 from dkv.protocol import pipelining
 
 HEAD_BYTES_MAX: Final = 4096
-"""The size limit for the head of a hot request. Longer heads are rare: they carry a long non-ASCII key, or headers that
-are not meant for dkv.
+"""The size limit for a request's line and headers in dkv's fast HTTP handler.
+
+Longer heads are rare: they carry a long non-ASCII key, or headers that are not meant for dkv.
 """
 
 KEPT_HEADS_MAX: Final = 1024
@@ -71,11 +72,12 @@ ROUTED: Final = {
     ("DELETE", _LOCK_PREFIX): False,
     ("GET", _WAIT_PREFIX): False,
 }
-"""Requests that the lane serves by running their ordinary route handler in a task, by method and by path without the
-name of a lock or key. The value says whether the request takes a body.
+"""The requests that dkv's fast HTTP handler (the *lane*) serves by running their ordinary handler in a task.
 
-Every route for data must be served in the lane. A connection never returns from aiohttp, so one request for another
-route doubles the cost of all later gets on it.
+Each key is a method and a path, without the name of a lock or key. The value says whether the request takes a body.
+
+Every route for data must be served in the lane. A connection that was handed to aiohttp never returns to the lane, so a
+single request for a route that the lane lacks doubles the cost of all later gets on that connection.
 """
 
 _KEPT_HEADERS: Final = {
@@ -120,9 +122,12 @@ _FULL_PATH_HEADERS: Final = frozenset(
         b"upgrade",
     }
 )
-"""A request with one of these headers needs the full path."""
+"""A request with one of these headers must be served by aiohttp, not by dkv's fast HTTP handler."""
 _CONDITIONS: Final = frozenset({IF_MATCH, IF_NONE_MATCH})
-"""The lane accepts these headers only for ``/v1/kv/{key}`` and watches. Commands have ``cas`` instead."""
+"""The conditional headers. The fast HTTP handler accepts them only for ``/v1/kv/{key}`` and watches.
+
+Commands use ``cas`` instead.
+"""
 _ODD_TYPE: Final = re.compile(rb"multipart/|charset(?!=utf-8\Z)", re.IGNORECASE)
 """A content type whose body may not be plain UTF-8."""
 HOST_BYTES: Final = f"{string.ascii_letters}{string.digits}-._~!$&'()*+,;=%:[]".encode()
@@ -185,13 +190,15 @@ class Head:
 
 
 class Heads:
-    """Parses heads, with a cache."""
+    """Parses the heads (request line and headers) of requests, and caches the results."""
 
     def __init__(self) -> None:
         self._kept: dict[bytes, Head | None] = {}
 
     def read(self, raw: bytes) -> Head | None:
-        """Parse ``raw``, which ends with the empty line. Returns None if the request is not hot."""
+        """Parse the request head ``raw``, which ends with the empty line. Return None if aiohttp must serve the
+        request.
+        """
         head = self._kept.get(raw)
         if head is not None or raw in self._kept:
             return head
@@ -204,12 +211,15 @@ class Heads:
 
 
 def _is_unique(head: Head) -> bool:
-    """Whether the same head is unlikely to come again. The target of a request for a lock has its holder's id."""
+    """Whether the same request head is unlikely to be sent again, so that caching it is pointless.
+
+    That includes lock requests, whose URL contains the id of the holder.
+    """
     return head.target.startswith(_LOCK_PREFIX) or not _UNIQUE.isdisjoint(head.headers)
 
 
 class _Listener:
-    """The callbacks of httptools. ``plain`` becomes false as soon as something needs the full path."""
+    """The callbacks for the httptools parser. ``plain`` becomes false as soon as the request needs aiohttp."""
 
     def __init__(self) -> None:
         self.target = b""

@@ -27,13 +27,14 @@ from dkv.protocol.pipelining import REQUESTS_MAX
 from dkv.runtime.counters import RouteMeter
 
 BYTES_MAX: Final = 1024 * 1024
-"""The limit for the total size of the requests in flight on one connection. It also bounds the replies to sets, which
-repeat the values.
+"""The limit for the total size of the requests in flight on one connection.
+
+It also bounds the size of the replies to sets, which echo the values.
 """
 
 
 class Way(Enum):
-    """How a request is served: by itself, as a write, as a get through the log, or by a round of ReadIndex."""
+    """How a pipelined request is served: by itself, as a write, as a get through the Raft log, or by ReadIndex."""
 
     ALONE = auto()
     WRITE = auto()
@@ -48,9 +49,10 @@ ROUND_READ: Final = Way.ROUND_READ
 
 
 class Pipelined(Exchange):
-    """A request in a pipeline.
+    """A request in a connection's pipeline.
 
-    ``raw`` has its bytes as received. If it was taken back, ``refusal`` is the error that caused that.
+    ``raw`` has the request's bytes as received. If the request was withdrawn without effect (``Pipeline.take_back``),
+    ``refusal`` is the error that caused that.
     """
 
     __slots__ = ("head", "raw", "refusal", "response", "way")
@@ -98,8 +100,8 @@ class Pipeline:
     def way_of_write(self) -> Way:
         """Return how the next write is served.
 
-        Behind a ``ROUND_READ`` it has to wait, because such a read looks at the state only when its round ends, and
-        must not see the later write.
+        A write that follows a ``ROUND_READ`` has to wait. Such a read looks at the state only when its ReadIndex round
+        ends, and must not see the later write.
         """
         return ALONE if self._begun and self._begun[-1].way is ROUND_READ else WRITE
 
@@ -137,7 +139,7 @@ class Pipeline:
         self._stop(request)
 
     def take_back(self, request: Pipelined, refusal: DkvError) -> None:
-        """Take back a request that had no effect.
+        """Withdraw a request that was refused without effect, so that it can be served again.
 
         No other request begins until this one has been answered with ``refusal``, or has returned to ``waiting``.
         """
@@ -146,7 +148,7 @@ class Pipeline:
         self._stop(request)
 
     def forget(self, request: Pipelined) -> None:
-        """Drop a request that ran alone, because it is handed to aiohttp."""
+        """Remove the only request in flight from the pipeline, because it is handed to aiohttp."""
         assert request.way is ALONE, f"a request is handed over from the midst of a pipeline, as {request.way}"
         self._stop(request)
         self._leave(self._begun.pop())

@@ -1,8 +1,8 @@
 """The *lane*: dkv's own fast HTTP handler, which serves a connection without aiohttp while its requests are *hot*.
 
-Hot requests are the frequent, simple ones that ``heads`` accepts. They are begun as far as the connection's
-``Pipeline`` allows, and the rest waits in the buffer. At the first request that is not hot, the connection is handed to
-aiohttp (the *full path*) with all bytes that are not answered yet.
+Hot requests are the frequent, simple ones that ``heads`` accepts. The lane begins as many of them as the connection's
+``Pipeline`` allows, and the others wait in the buffer. At the first request that is not hot, the connection is handed
+to aiohttp (the *full path*), together with the bytes of all unanswered requests.
 
 Invariant: each byte is served by the lane or by aiohttp, never by both. A request is handed over whole, before it has
 had any effect.
@@ -44,7 +44,11 @@ UNREAD_BYTES_MAX: Final = 64 * 1024
 """How many bytes of replies a client may leave unread before its further requests are no longer served."""
 
 COPIED_BYTES_MAX: Final = KERNEL_BYTES + BACKLOG_SLICE_BYTES
-"""A body up to this size is written at once, which is quicker. A reader of a shared body holds as much anyway."""
+"""A reply body up to this size is copied behind its headers and written at once, which is faster.
+
+Larger bodies are shared between connections (``dkv.api.unsent``), but each such connection still buffers about this
+many bytes.
+"""
 
 PARTIAL_REQUEST_WAIT_S: Final = 1.0
 """How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
@@ -52,7 +56,10 @@ apply.
 """
 
 RESERVED_S: Final = 1.0
-"""How long a connection beyond the limit may take for each of the head of its request, the body, and the reply."""
+"""The timeout on a connection beyond the connection limit.
+
+It applies separately to the request's head, the request's body, and the reply.
+"""
 
 SWEEP_S: Final = 0.5
 """The interval of the *sweep*, which checks all connections for being idle or stuck. A timer for each connection would
@@ -60,23 +67,30 @@ cost more than serving a request.
 """
 
 REFUSALS_PER_SWEEP: Final = 25
-"""How many requests for data from beyond the limit are answered at once between two sweeps. Further ones wait for the
-next sweep. With its connection, a refusal costs as much as several gets, so clients that ask again without a pause
-would take most of the time.
+"""How many data requests on connections beyond the limit are refused immediately in each ``SWEEP_S``.
+
+Further requests wait for the next periodic check of the connections (the *sweep*). A refusal, including its connection,
+costs as much as several gets. So clients that retry without a pause would otherwise take most of the node's time.
 """
 
 WAITING_PER_SWEEP: Final = 256
-"""How many of the waiting requests a sweep refuses, oldest first. A full reserve thus takes two seconds."""
+"""How many waiting requests from beyond the connection limit each periodic sweep refuses, oldest first.
+
+Refusing the maximum number of such connections thus takes two seconds.
+"""
 
 _FOR_DATA: Final = re.compile(rb"\s*[A-Z]+ /(v1/|[ ?])")
-"""The beginning of a request that is no probe. Whether it may use the reserve is decided later, by its route."""
+"""Matches the beginning of a request for data, as opposed to a health probe.
+
+Whether a request may be served beyond the connection limit is decided later, by its route.
+"""
 
 _END: Final = b"\r\n\r\n"
 _ANNOUNCEMENT: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: {pipelining.ANNOUNCEMENT}\r\n"
 
 
 class Lanes:
-    """All connections of one node that are in the lane, and what they share."""
+    """All connections that one node serves with its fast HTTP handler (the *lane*), and the state that they share."""
 
     def __init__(
         self,
@@ -90,11 +104,12 @@ class Lanes:
         intake: Intake,
         unsent: Unsent,
     ) -> None:
-        """Store what the connections share.
+        """Store the state that the connections share.
 
-        ``full`` makes aiohttp's protocol for a connection that is handed over, and is told if that is beyond the limit.
-        If ``hot`` is None, every connection is handed over. ``turn_away`` makes the reply for a client beyond the limit
-        of connections whose request is not read. ``no_place`` counts any other refusal, and returns its error.
+        ``full`` makes aiohttp's protocol for a connection that is handed over. Its argument says whether the connection
+        is beyond the connection limit. If ``hot`` is None, every connection is handed over. ``turn_away`` makes the
+        reply for a client beyond the limit that is refused before its request is read. ``no_place`` counts any other
+        refusal of a client beyond the limit, and returns the error for it.
         """
         self.hot = hot
         self.places = places
@@ -107,10 +122,12 @@ class Lanes:
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
-        """The connections beyond the limit whose request has not begun, with their times, oldest first."""
+        """The connections beyond the connection limit whose request has not begun, with their times of arrival, oldest
+        first.
+        """
         self.refusals_left = REFUSALS_PER_SWEEP
         self.now = 0.0
-        """The time of the last sweep, which is exact enough for timeouts of seconds."""
+        """The time of the last periodic check of the connections. It is exact enough for timeouts of seconds."""
         self._loop = loop
         self._due: list[Lane] = []
         self._every_s = min(SWEEP_S, limits.keepalive_timeout_s / 2, limits.write_timeout_s / 2)
@@ -121,7 +138,7 @@ class Lanes:
         return Lane(self)
 
     def begin(self, lane: Lane) -> None:
-        """Include a connection in the sweeps."""
+        """Include a connection in the periodic check for timeouts."""
         self.open.add(lane)
         if self._timer is None:
             self.now = self._loop.time()
@@ -171,7 +188,10 @@ class Lanes:
 
 
 class Lane(asyncio.Protocol):
-    """One connection in the lane. Implements ``hot.LaneConnection``. The buffer has been parsed up to ``_at``."""
+    """One connection that dkv's fast HTTP handler serves. Implements ``hot.LaneConnection``.
+
+    The buffer has been parsed up to the offset ``_at``.
+    """
 
     __slots__ = (
         "_at",
@@ -206,7 +226,7 @@ class Lane(asyncio.Protocol):
         self._is_serving = self._is_reading_paused = self._is_due = self._is_over = self._unread = False
         self._is_reserved = False
         self._has_ended = False
-        """The client has closed its side."""
+        """Whether the client has closed its sending side of the connection."""
         self._on_hang_up: Callable[[], None] | None = None
         self._since = 0.0
         self._unread_bytes = 0
@@ -240,7 +260,7 @@ class Lane(asyncio.Protocol):
             self._on_hang_up()
 
     def client(self) -> str:
-        """The client's address, or "" once it is gone. uvloop may fail if it is asked then."""
+        """The client's address, or "" once the connection is closing, when asking uvloop for it may fail."""
         if self._transport.is_closing():
             return ""
         return str((self._transport.get_extra_info("peername") or ("",))[0])
@@ -248,7 +268,11 @@ class Lane(asyncio.Protocol):
     # ---- what the transport calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection. If even the reserve is full, its oldest silent connection is refused, or this one."""
+        """Count the new connection.
+
+        If too many connections are beyond the connection limit, the oldest of them that has not begun a request is
+        refused. That may be the new connection itself.
+        """
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         with contained(self._transport):
             lanes = self._lanes
@@ -268,7 +292,10 @@ class Lane(asyncio.Protocol):
         self.close()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Stop counting the connection. A request in flight continues unless it waits, and its reply is dropped."""
+        """Stop counting the connection.
+
+        A request that waits for a lock or a key ends. Any other request in flight continues, and its reply is dropped.
+        """
         self._lanes.places.free(self._is_reserved)
         self._lanes.open.discard(self)
         self._lanes.reserved.pop(self, None)
@@ -329,7 +356,9 @@ class Lane(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _begin_next(self) -> bool:
-        """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
+        """Begin the next request if it is complete, needs no aiohttp, and need not wait. Return whether it
+        was begun.
+        """
         hot = self._lanes.hot
         pipeline = self._pipeline
         if self._is_reserved and not self._move_in():
@@ -368,7 +397,10 @@ class Lane(asyncio.Protocol):
         return False
 
     def _move_in(self) -> bool:
-        """Take a place, and return whether one was free. If not, have a complete request answered in the reserve."""
+        """Try to count this connection, which is beyond the limit, as a regular one. Return whether that succeeded.
+
+        If it did not, a complete request is answered under the rules for connections beyond the limit.
+        """
         lanes = self._lanes
         if lanes.places.move_in():
             self._is_reserved = False
@@ -383,9 +415,10 @@ class Lane(asyncio.Protocol):
         return self._refuse()
 
     def _refuse(self) -> bool:
-        """Refuse a hot request from beyond the limit here, at a fraction of aiohttp's cost. Hand any other over.
+        """Refuse a request on a connection beyond the limit, at a fraction of aiohttp's cost.
 
-        Always returns False, like ``_leave_lane``.
+        A request that the fast handler cannot serve is handed to aiohttp instead. Always returns False, like
+        ``_leave_lane``.
         """
         lanes = self._lanes
         hot = self._lanes.hot
@@ -478,14 +511,17 @@ class Lane(asyncio.Protocol):
     # ---- the end of the lane
 
     def _end(self) -> None:
-        """Stop beginning requests and writing replies in the lane."""
+        """Stop beginning requests and writing replies for this connection in the fast HTTP handler."""
         self._is_over = True
         self._buffer = b""
         self._at = 0
         self._pipeline.waiting.clear()
 
     def fail(self, error: Exception) -> None:
-        """End this connection for an unexpected error. The event loop does so itself for what the transport calls."""
+        """Close this connection after an unexpected error.
+
+        For an error in a callback of the transport, the event loop closes the connection itself.
+        """
         self._end()
         end_connection(self._transport, error)
 

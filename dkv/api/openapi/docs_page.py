@@ -24,7 +24,7 @@ _INLINE: Final = re.compile(r"<(style|script)>(.*?)</\1>", re.DOTALL)
 
 
 class DocsRoutes:
-    """The handlers of these two routes. ``others`` are all other resources, which the document describes too."""
+    """The handlers of ``/openapi.json`` and ``/docs``. ``others`` are the remaining resources to describe."""
 
     def __init__(self, envelope: Envelope, others: Sequence[Resource]) -> None:
         self._envelope = envelope

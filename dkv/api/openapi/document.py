@@ -273,7 +273,7 @@ def _operation(template: str, about: OperationDoc, need: Need, schemas: Mapping[
 
 
 def _errors_of(about: OperationDoc, need: Need) -> set[type[DkvError]]:
-    """The errors of a route, with those that a request can meet before its handler runs."""
+    """Return a route's documented errors, and the errors that a request can get before its handler runs."""
     found = {*about.errors, errors.BadRequest, errors.Forbidden, errors.TooLarge, errors.Busy}
     found |= {errors.InternalError, errors.Unimplemented, errors.ShuttingDown}
     if need is not Need.NOTHING:  # A token that the node does not know yet takes a read.
@@ -353,5 +353,5 @@ def _like(examples: Sequence[Any]) -> Json:
 
 
 def _field_like(example: Any) -> Json:
-    """Infer a field's schema. An object may also be null, as the leader is during an election."""
+    """Infer a field's schema from an example. An object may also be null, like ``leader`` during an election."""
     return {"anyOf": [_like([example]), {"type": "null"}]} if isinstance(example, dict) else _like([example])

@@ -45,7 +45,7 @@ from dkv.slots import SLOTS
 
 
 class TransactionReply(msgspec.Struct):
-    """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so the ``then`` commands ran."""
 
     succeeded: bool
     replies: list[DetailedReply]
@@ -54,7 +54,7 @@ class TransactionReply(msgspec.Struct):
 READ: Final = (NotLeader, LeadershipLost, SlotMoved, Misdirected)
 WRITE: Final = (*READ, IdReused, MarkExpired, NoSpace)
 CHANGE: Final = (*READ, MembershipRefused, NoSpace)
-"""The errors of a change to the cluster itself, such as its members."""
+"""The possible errors of a request that changes the cluster itself, such as a membership change."""
 
 READS: Final = ("X-DKV-Min-Index", "X-DKV-Timeout")
 WRITES: Final = ("Idempotency-Key", "X-DKV-Mark", "X-DKV-Timeout")

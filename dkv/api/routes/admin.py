@@ -58,12 +58,15 @@ ENDPOINTS: Final = {
 }
 
 _OF_AN_ELECTION: Final = frozenset({"leader", "read", "replicas"})
-"""The checks of ``/readyz`` that fail at every node during an election, ``replicas`` only during the first."""
+"""The checks of ``/readyz`` that fail on every node during an election.
+
+``replicas`` fails only during the first election.
+"""
 
 FULL: Final = "this node has reached its connection limit, and rejects new clients"
 
 RECHECK_S: Final = 0.1
-"""How often ``/readyz?wait`` repeats its checks: a few times in an election."""
+"""The interval at which ``/readyz?wait`` reruns its checks. They thus run a few times during one election."""
 
 _KEY_IN_QUERY: Final = re.compile(r"(?:^|&)key=")
 
@@ -79,7 +82,7 @@ _join: Final = msgspec.json.Decoder(JoinRequest)
 
 
 class AdminRoutes:
-    """The handlers of these routes, which call the node's ``Operations``."""
+    """The handlers of the routes for health, status, metrics and membership. They call the node's ``Operations``."""
 
     def __init__(
         self,
@@ -91,7 +94,7 @@ class AdminRoutes:
         clock: Clock,
         is_full: Callable[[], bool],
     ) -> None:
-        """``is_full`` says whether the node has no place for further clients."""
+        """``is_full`` returns whether the node has reached its limit of client connections."""
         self._clock = clock
         self._is_full = is_full
         self._operations = operations
@@ -137,8 +140,9 @@ class AdminRoutes:
     async def readyz(self, exchange: Exchange) -> Response:
         """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks.
 
-        With ``wait``, an election may take that long, so that a balancer does not turn away from all nodes at once.
-        For the same reason a full node passes, with a warning: the others would get its clients, and be full too.
+        With ``wait``, the probe waits up to that long for an election to end, so that a load balancer does not drop all
+        nodes at once. For the same reason, a node at its connection limit passes, with a warning. Otherwise the other
+        nodes would get its clients, and reach their limits too.
         """
         with suppress(BadRequest):  # A balancer may have a parameter of this name for itself.
             exchange.may_wait_s = parse_wait("wait", parameter_in(exchange.query, "wait") or "0", TIMEOUT_S_MAX)

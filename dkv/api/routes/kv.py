@@ -52,19 +52,21 @@ _INVITATION: Final = f"{invitations.HEADER}: 1\r\n"
 
 
 def job_of(exchange: Exchange, body: bytes) -> Job | None:
-    """The job of a request with this body, or None if the request is cheap."""
+    """Return the ``Job`` with which a request with this body is queued, or None if it is too cheap to be queued."""
     if len(body) <= costs.CHEAP_BYTES:
         return None
     return costs.of_body(body, is_single=bool(exchange.argument) or body.startswith(b"{"))
 
 
 def job_of_gets(store: Store, commands: Sequence[Command]) -> Job | None:
-    """The job of the gets among the commands of a write, or None if they are cheap."""
+    """Return the ``Job`` with which the gets in a write batch are queued, or None if they are too cheap to be
+    queued.
+    """
     return _job_of_values(store, [each.key for each in commands if each.op is _GET])
 
 
 def _job_of_values(store: Store, keys: Sequence[str]) -> Job | None:
-    """The job of a read, by the sizes that its values have now."""
+    """Return the ``Job`` for reading these keys, estimated from their values' current sizes, or None if it is cheap."""
     size_bytes = 0
     for key in keys:
         size_bytes += store.keys.stored_bytes(key)
@@ -72,7 +74,9 @@ def _job_of_values(store: Store, keys: Sequence[str]) -> Job | None:
 
 
 class KeyValueRoutes:
-    """The handlers of these routes, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.lane.hot``)."""
+    """The handlers of ``POST /`` and ``/v1/kv/{key}``, for both aiohttp and dkv's fast handler
+    (``dkv.api.lane.hot``).
+    """
 
     def __init__(
         self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits, bulk: Bulk
@@ -86,7 +90,10 @@ class KeyValueRoutes:
         self.command = self._handler(COMMAND)
 
     def resource(self) -> Resource:
-        """The resource ``/v1/kv/{key}``. The server adds ``command`` to ``/``, which also has a GET."""
+        """Return the resource ``/v1/kv/{key}``.
+
+        The server itself registers the handler ``command`` for ``POST /``, because that path also has a GET.
+        """
         handlers = {name: self._handler(method) for name, method in BY_KEY.items()}
         return Resource(f"{KEY_PREFIX}{{key}}", handlers, is_conditional=True, need=Need.TOKEN)
 
@@ -135,7 +142,7 @@ class KeyValueRoutes:
         return self.respond(exchange, plan, reply)
 
     def job_of_read(self, plan: Plan) -> Job | None:
-        """The job of what a plan reads, or None if that is cheap."""
+        """Return the ``Job`` with which a plan's reads are queued, or None if they are too cheap to be queued."""
         if isinstance(plan, ReadPlan):
             return _job_of_values(self._store, plan.keys)
         return job_of_gets(self._store, plan.commands) if plan.has_gets else None

@@ -2,16 +2,17 @@
 
 A client holds a lock under an ``id`` of its choice, for ``ttl`` seconds at a time. ``PUT`` asks for the lock, and waits
 up to ``wait`` seconds for it. It returns a fencing ``token``, or 409 ``LOCKED`` with the current holder. A ``PUT`` with
-that ``token`` only renews the lock. ``POST /v1/locks`` renews several in one entry. ``DELETE`` releases the lock or
-leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke another client's lock.
+that ``token`` only renews the lock. ``POST /v1/locks`` renews several locks in one log entry. ``DELETE`` releases the
+lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke another client's lock.
 
 Invariants:
 
 - A reply says how much longer the client holds the lock (``ttl``), and how long the request spent at this node
   (``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds
-  the lock. Both count from the request's own last entry (``dkv.kv.log_clock.promise``).
-- What this node writes on behalf of a request, a claim or a release, takes nothing away from another request of the
-  same client (``_Overlap``). It releases only a grant that one attempt of the request has itself waited for here.
+  the lock. Both are computed from the request's own last log entry (``dkv.kv.log_clock.promise``).
+- This node may claim or release a lock on behalf of a request. Such a write never takes away what another request of
+  the same client was promised (``_Overlap``). The node releases a lock only if an attempt of the same request has
+  waited for that grant at this node.
 """
 
 from __future__ import annotations
@@ -58,8 +59,10 @@ DELETE_PARAMETERS: Final = frozenset({"id"})
 UNLOCK_PARAMETERS: Final = frozenset({"token", "now"})
 
 WAITERS_MAX: Final = 4096
-"""How many requests may wait at once, each with a connection and a task. For as many more whose callers have left, the
-node passes a grant on at once. Beyond that, such a grant lasts for ``locks.UNCLAIMED_MS``.
+"""How many requests may wait for locks at once, each with a connection and a task.
+
+The node also keeps waiting for up to as many requests whose callers have disconnected, so that a lock granted to one of
+them passes to the next waiter at once. Beyond that number, such a grant lasts for ``locks.UNCLAIMED_MS``.
 """
 
 PAGE_LOCKS_MAX: Final = 1000
@@ -114,7 +117,9 @@ class RevokedReply(msgspec.Struct, gc=False):
 
 
 class HeldReply(msgspec.Struct, gc=False):
-    """The client holds the lock, for ``ttl`` + ``waited`` seconds from when it sent the request."""
+    """The reply to a client that holds the lock. It holds it for ``ttl`` + ``waited`` seconds after sending the
+    request.
+    """
 
     name: str
     token: int
@@ -145,10 +150,10 @@ class RenewedReply(msgspec.Struct, gc=False):
 
 @dataclass(slots=True)
 class _Overlap:
-    """One client's requests for one lock that overlap in time at this node, as when the client gives up and asks again.
+    """One client's requests for one lock that overlap in time at this node, as when the client times out and retries.
 
-    Only these can be promised something before an entry that one of them proposes. A request that comes later has a
-    later entry, and is answered by the state after it.
+    A log entry that one of these requests proposes could undo a promise made to another of them. A request that arrives
+    later is not at risk: its own entry comes later, and it is answered from the state after that entry.
     """
 
     name: str
@@ -156,7 +161,7 @@ class _Overlap:
     open: int = 0
     begun: int = 0
     ttl_ms: int = 0
-    """The longest time to live that any of them has asked for."""
+    """The longest time to live that any of the overlapping requests has asked for."""
 
 
 class LockRoutes:
@@ -256,7 +261,9 @@ class LockRoutes:
             self._leave(overlap)
 
     async def _renew_several(self, exchange: Exchange) -> Response:
-        """``POST /v1/locks``. A lock that is lost does not keep the others from being renewed."""
+        """``POST /v1/locks``: renews several locks. If the client has lost one of them, the others are still
+        renewed.
+        """
         exchange.parse_parameters(RENEW_PARAMETERS)
         exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         key = exchange.header(IDEMPOTENCY_KEY) or ""
@@ -332,7 +339,9 @@ class LockRoutes:
         return await self._claim(exchange, overlap, lock.token, has_waited=has_waited)
 
     async def _wait(self, exchange: Exchange, overlap: _Overlap, until: float) -> bool:
-        """Wait for the grant if the client is in the lock's queue, and return whether it was. Raises ``Locked``."""
+        """Wait for the lock if the client is in its queue, and return whether the client was queued. Raises
+        ``Locked``.
+        """
         waiters = self._store.keys.locks()
         term = self._store.keys.view().term
         now = self._clock.now()
@@ -361,7 +370,11 @@ class LockRoutes:
             waiters.remove(overlap.name, overlap.id, wake)
 
     async def _wait_unattended(self, overlap: _Overlap, until: float, term: int) -> None:
-        """Wait in place of a caller that has left, only to pass its grant on. If that fails, the grant soon expires."""
+        """Keep waiting for a caller that has disconnected, only to release the lock to the next waiter once it is
+        granted.
+
+        If that fails, the unclaimed grant soon expires.
+        """
         try:
             with suppress(DkvError), self._long_requests.enter_unattended(self._abandoned) as request:
                 await self._sleep(request, overlap, until)
@@ -372,7 +385,7 @@ class LockRoutes:
             self._leave(overlap)
 
     async def _check_rights(self, exchange: Exchange, overlap: _Overlap) -> None:
-        """Check a waiter's access token again. If it was revoked meanwhile, the waiter's turn passes on."""
+        """Check a waiter's access token again. If it was revoked during the wait, give the lock to the next waiter."""
         try:
             self._guard.renew_grant(exchange)
             exchange.grant.check_write(overlap.name)
@@ -381,7 +394,10 @@ class LockRoutes:
             raise
 
     async def _claim(self, exchange: Exchange, overlap: _Overlap, token: int, *, has_waited: bool) -> HeldReply:
-        """Renew a lock that has passed to a waiter, which gives it its full time. If the waiter is gone, pass it on."""
+        """Renew a lock that was granted to a waiter, so that the waiter gets its full time to live.
+
+        If the waiter has disconnected, release the lock to the next waiter instead.
+        """
 
         def is_unwanted() -> bool:
             return has_waited and exchange.is_abandoned
@@ -402,7 +418,10 @@ class LockRoutes:
             await self._write_as_leader(locks.unlock(overlap.name, overlap.id), self._timeout_s)
 
     async def _write_as_leader(self, command: Command, timeout_s: float) -> Result:
-        """Write on a request's behalf, and at once. A write that waited for an election could follow a later grant."""
+        """Write a command on behalf of a request, and fail at once if this node is not the leader.
+
+        A write that waited for an election could be applied after a later grant of the lock.
+        """
         self._store.keys.locks().check_leader()
         (result,) = await self._store.keys.write((command,), deadline=self._clock.now() + timeout_s)
         return result
@@ -464,7 +483,9 @@ class LockRoutes:
         return result
 
     def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> HeldReply:
-        """Reply that the client holds the lock. The request's last entry was submitted at ``submitted_at``."""
+        """Make the reply that the client holds the lock. ``submitted_at`` is when the request's last log entry was
+        proposed.
+        """
         left_ms = self._store.keys.locks().left_ms(lock)
         now = self._clock.now()
         ttl_s, waited_s = promise(left_ms, arrived_at=_arrived_at(exchange), submitted_at=submitted_at, now=now)
@@ -501,7 +522,10 @@ def _parse_renewals(body: bytes) -> list[Renewal]:
 
 
 def _arrived_at(exchange: Exchange) -> float:
-    """When the request reached the cluster, or a little later. Another node may have had it through an election."""
+    """Return when the request reached the cluster, or a slightly later time.
+
+    That can be well before it reached this node, since a forwarding node may have kept it during an election.
+    """
     return exchange.started - (0.0 if exchange.attempt.stamp is None else exchange.attempt.stamp.age_s)
 
 

@@ -41,7 +41,7 @@ class Operations(Protocol):
     async def shards(self, *, figures: bool, deadline: float = ...) -> dict[str, Any]: ...
 
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
-        """Change the settings of sharding, or carry out an operator's move."""
+        """Change the sharding settings, or carry out a move of slots or replicas that an operator has ordered."""
         ...
 
     async def backup(self, deadline: float) -> Backup:

@@ -41,7 +41,7 @@ PARAMETERS: Final = frozenset(
 COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness"})
 
 DELIMITER_CHARS_MAX: Final = 16
-"""Delimiters are like "/" or "::". The limit keeps room for the longest key in a page's token."""
+"""The maximum length of a delimiter, such as "/" or "::". It leaves space for the longest key in a page's token."""
 
 DELETE_PARAMETERS: Final = frozenset({"prefix"})
 
@@ -60,8 +60,9 @@ class Item(msgspec.Struct, gc=False):
 
 
 class PageBody(msgspec.Struct, gc=False):
-    """One page of a scan. Send ``next`` as ``token`` to get the next page; it is null on the last one. ``token`` is
-    where a watch can begin. With a delimiter, ``folders`` stands for the keys that have it after the prefix.
+    """One page of a scan. To get the next page, send ``next`` as the parameter ``token``. On the last page ``next`` is
+    null. The field ``token`` is a position at which a watch can begin. With a delimiter, keys that contain it after the
+    prefix are summarized in ``folders``.
     """
 
     items: list[Item]

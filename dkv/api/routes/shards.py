@@ -24,7 +24,7 @@ _move: Final = msgspec.json.Decoder(MoveOrder)
 
 
 class ShardRoutes:
-    """The handlers of these routes, which call the node's ``Operations``."""
+    """The handlers of ``/v1/shards``, which call the node's ``Operations``."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
         self._operations = operations

@@ -38,8 +38,8 @@ R = TypeVar("R", bound=Rights)
 
 
 class NewToken(Rights, frozen=True):
-    """The rights of a new token. With ``sha256`` the client has generated the token itself, and so can repeat the
-    request if no reply comes.
+    """The rights of a new token. A client that generates the token itself sends its hash as ``sha256``, and can then
+    safely retry the request if no reply comes.
     """
 
     sha256: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$", max_length=64)] | None = None
@@ -144,7 +144,7 @@ class TokenRoutes:
 
 
 def _refuse_anonymous(exchange: Exchange) -> None:
-    """Refuse anonymous clients. Creating the first token turns authentication on, so they must not be able to do it."""
+    """Refuse anonymous clients. They must not create tokens, because the first token turns authentication on."""
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:
         raise Forbidden(

@@ -1,12 +1,13 @@
 """``POST /v1/txn``: compare some keys, then run one of two lists of commands, all or nothing.
 
-``{"compare": [{"key": "a", "revision": 7}], "then": [COMMAND, …], "else": [COMMAND, …]}``, with the commands of
-``POST /``. 200 says which branch ran (``succeeded``) and has a reply for each of its commands. Without an ``else``, a
-comparison that does not hold is 409 ``TXN_FAILED``, and nothing was changed. With ``?replies=false`` the replies are
-left out, and a list may be as long as a batch: that is the cheapest way to write many keys exactly once.
+The body is ``{"compare": [{"key": "a", "revision": 7}], "then": [COMMAND, …], "else": [COMMAND, …]}``, with the
+commands of ``POST /``. A 200 reply says which branch ran (``succeeded``), and has a reply for each command of that
+branch. Without an ``else``, a comparison that does not hold gives 409 ``TXN_FAILED``, and nothing is changed. With
+``?replies=false`` the replies are left out, and a list may be as long as a batch. That is the cheapest way to write
+many keys exactly once.
 
-A transaction that only reads is served like a linearizable get, by any node and without a log entry. One with an
-idempotency id goes through the log all the same, so that a retry gets the original response.
+A transaction that only reads is served like a linearizable get, by any node and without a log entry. If it has an
+idempotency id, it does go through the log, so that a retry gets the original response.
 """
 
 from __future__ import annotations
@@ -57,8 +58,10 @@ EXAMPLE: Final = (
 )
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A transaction that only reads goes through the log if its keys hold more than this. A read has all values in memory
-at once, whereas the log's way compares one at a time, and reads only the branch that runs.
+"""A read-only transaction goes through the Raft log if the values of its keys are larger than this in total.
+
+Served as a read, it would have all values in memory at once. Applied from the log, it compares one value at a time, and
+reads only the keys of the branch that runs.
 """
 
 RELATIONS: Final = {
@@ -71,8 +74,8 @@ RELATIONS: Final = {
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One comparison, of exactly one of ``val``, ``revision``, ``created`` and ``exists``. ``op`` has the key's own
-    value on its left. ``encoding`` applies to ``val``.
+    """One comparison. Exactly one of ``val``, ``revision``, ``created`` and ``exists`` must be given. The key's current
+    value is the left operand of ``op``, and the given value is the right operand. ``encoding`` applies to ``val``.
     """
 
     key: str
@@ -94,7 +97,7 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TxnReply(msgspec.Struct, gc=False):
-    """The reply to a transaction. ``succeeded`` says that all comparisons held, so that ``then`` ran."""
+    """The reply to a transaction. ``succeeded`` says that all comparisons held, so the ``then`` commands ran."""
 
     succeeded: bool
     replies: list[CommandReply | DetailedReply]
@@ -124,7 +127,7 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
 
 
 def _strings_in(asked: TxnBody) -> int:
-    """Return the fewest strings, field names included, that the JSON of this transaction can have."""
+    """Return the minimum number of strings, field names included, that the JSON of this transaction can have."""
     count = strings_in(asked.then) + strings_in(asked.otherwise or ()) + 2 * (asked.id is not None)
     count += bool(asked.then) + bool(asked.compare) + (asked.otherwise is not None)
     for each in asked.compare:
@@ -222,9 +225,10 @@ class TxnRoutes:
         return self._envelope.reply(exchange, encode(reply))
 
     async def _read(self, exchange: Exchange, transaction: Transaction, deadline: float) -> Result | None:
-        """Run a transaction as one linearizable read. Returns None, without any effect, if it needs the log.
+        """Run a transaction as one linearizable read. Returns None, without any effect, if it must go through the log.
 
-        It does if it writes, or if its keys are not all in one Raft group of which this node has a replica.
+        It must go through the log if it writes, or if its keys are not all in one Raft group of which this node has a
+        replica.
         """
         store = self._store.keys
         keys = transactions.keys_read(transaction)

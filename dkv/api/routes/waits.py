@@ -30,13 +30,13 @@ WAIT_S: Final = 30.0
 """The default timeout, which is below the 60 s after which proxies commonly give up."""
 
 WAIT_S_MAX: Final = 3600.0
-"""A client whose machine has died is not noticed, and keeps its place for this long at most."""
+"""The longest wait for a key. A client whose machine has died goes unnoticed, and counts as waiting until then."""
 
 LAST_READ_S: Final = 0.25
 """A wait ends this much before the request's ``X-DKV-Timeout``, which leaves time to read the key once more."""
 
 BODIES_MAX: Final = 4
-"""How many replies stay encoded. The waits for one key end together, with the same row."""
+"""How many encoded replies are cached. All waits for one key end together, and so can share one reply."""
 
 
 class WaitRoutes:

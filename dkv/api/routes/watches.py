@@ -64,7 +64,11 @@ _MARKED_CONTENT: Final = f"{_CONTENT}{MORE_HEADER}: 1\r\n"
 
 
 class Caller(NamedTuple):
-    """What a stream keeps of its request. Without chunks, ``requests`` waits until it has filled its buffer."""
+    """The properties of a watch's request that its stream still needs.
+
+    One of them is whether the reply may be chunked. Without chunks, the ``requests`` library delivers no events until
+    its buffer is full.
+    """
 
     authorization: str
     takes_chunks: bool
@@ -111,7 +115,7 @@ class Stream(asyncio.Protocol):
         return self._is_writable
 
     def ping(self, data: bytes) -> None:
-        """Write a ping, unless earlier data still wait for the client."""
+        """Write a ping, unless earlier data are still waiting to be sent to the client."""
         if self._is_writable:
             self.write(data)
 
@@ -162,8 +166,9 @@ class Streams:
         self._room = room
         self._open = room.open
         self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """The streams that are relayed from another node, each with its task, and an event that is set when the client
-        reads.
+        """The watch streams that are relayed from another node.
+
+        Each has its task, and an event that is set when the client resumes reading.
         """
         self.pings: Pings[Stream] = Pings()
         self._soon: asyncio.Handle | None = None
@@ -173,7 +178,7 @@ class Streams:
         return len(self._open)
 
     def listen(self, places: Places) -> None:
-        """Take the limits of the server's connections."""
+        """Adopt the server's connection counter ``places``, and its limit on the number of watchers."""
         self.places = places
         self._room.limit = places.watchers_limit
 
@@ -187,7 +192,9 @@ class Streams:
             )
 
     def begin(self, feed: Feed, plan: WatchPlan, place: Offsets, caller: Caller, transport: asyncio.Transport) -> None:
-        """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
+        """Take over a connection whose reply headers were sent, and stream the changes from the position
+        ``place`` on.
+        """
         if (stream := self._take(plan, caller, transport)) is not None:
             self._serve(stream, feed, place)
 
@@ -202,7 +209,8 @@ class Streams:
     ) -> None:
         """Like ``begin``, but ``relay`` fetches the first changes from another node.
 
-        Once this node's history has the rest, ``locate`` turns the last relayed token into the place to continue from.
+        Once this node's own history has all remaining changes, ``locate`` turns the last relayed token into the
+        position from which to continue.
         """
         if (stream := self._take(plan, caller, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
@@ -321,7 +329,7 @@ class Streams:
             self._wake()
 
     def _send_pings(self) -> bool:
-        """Send one slice of the pings that are due. Returns whether more are due."""
+        """Send a limited batch of the pings that are due. Returns whether more are due."""
         now = self._clock.now()
         if not self.pings.has_due(now):
             return False
@@ -343,7 +351,9 @@ class Streams:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def _send_away(self, stream: Stream, why: DkvError) -> None:
-        """End a stream in its slice, with its position."""
+        """End one stream with the error ``why`` and the position to resume from. A local stream ends in its
+        next turn.
+        """
         if stream in self._relayed:
             self._relayed[stream][0].cancel()
             stream.end(end_event(why))
@@ -352,7 +362,7 @@ class Streams:
             self._wake()
 
     def close(self) -> None:
-        """End all streams now, including those that were sent away and wait for their slice."""
+        """End all streams now, including those whose end is already scheduled but not yet written."""
         while self._watchers is not None and self._watchers.is_sending_away:
             self._step()
         for handle in (self._soon, self._timer):
@@ -368,8 +378,8 @@ class Streams:
 class WatchRoutes:
     """The handler of ``GET /v1/watch``, both for aiohttp and for dkv's own fast HTTP handler (``dkv.api.lane.hot``).
 
-    If only another node has the changes that a watch asks for, the client is redirected there. With ``forwards``, this
-    node relays them instead.
+    If only another node has the changes that a watch asks for, the client is redirected there. If ``forwards`` is true,
+    this node relays the changes instead.
     """
 
     def __init__(
@@ -407,7 +417,11 @@ class WatchRoutes:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
 
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
-        """Find where a watch begins. The callback ``ticket`` gets the place for ``respond``, perhaps at once."""
+        """Find the position in the history at which a watch begins.
+
+        The callback ``ticket`` gets the position, possibly before this method returns. It is to be passed to
+        ``respond``.
+        """
         self.streams.check_room()
         self.ready_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
 
@@ -467,7 +481,10 @@ class WatchRoutes:
         )
 
     def _relays(self, exchange: Exchange) -> bool:
-        """Whether to relay, because this client could not follow a redirect. A relayed watch is never relayed again."""
+        """Whether to relay the watch, because this client could not follow a redirect.
+
+        A watch that another node is already relaying is never relayed again.
+        """
         if exchange.method != "GET" or FORWARDED_BY in exchange.headers:
             return False
         if exchange.forward is not None:

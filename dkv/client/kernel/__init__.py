@@ -1,1 +1,1 @@
-"""Decides for each call which node is asked, when again, and how the call ends. Nothing here does I/O."""
+"""Decides for each call which node to ask, when to retry, and how the call ends. Nothing here does I/O."""

@@ -1,12 +1,12 @@
 """Limits how many calls of one client are in progress; the others wait until they are *admitted*. Does no I/O.
 
 Without a limit, the calls of a large burst would all compete for the cluster, and all of them would time out. Calls are
-sorted into queues: for each Raft group there is one for single writes, one for each read level, one for large calls and
+sorted into queues. Each Raft group has one queue for single writes, one for each read level, one for large calls and
 one for all others. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
-Invariant: calls wait only while ``limit`` places are taken, by calls in progress or *set aside* for an overloaded event
-loop. A call that has waited for so long that it would probably time out loses its place to a newer one, and gets
-``Timeout`` when its time is over.
+Invariant: calls wait only while all ``limit`` places of their queue are taken. A place is taken by a call in progress,
+or is *set aside* (kept unused) while the event loop is overloaded. A call that has waited for so long that it would
+probably time out is passed over in favour of a newer call, and gets ``Timeout`` when its time is over.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from typing import Final
 from dkv.errors import Outcome, Timeout
 
 SHARED_CALLS_MAX: Final = 1024
-"""The limit of a queue whose calls can be pipelined on one connection: single writes and gets. It is one full pipeline,
-and as many requests as a node accepts at once.
+"""How many single writes or gets, which can be pipelined on one connection, a queue admits at once.
+
+The number equals one full pipeline, and the number of requests that a node accepts at once.
 """
 
 OTHER_CALLS_MAX: Final = 512
@@ -30,13 +31,18 @@ client's connections free for other calls.
 LARGE: Final = "large"
 LARGE_BYTES: Final = 64 * 1024
 LARGE_CALLS_MAX: Final = 8
-"""The queue of calls with a body above ``LARGE_BYTES``, and its limit. A node serves about two of these at a time, so
-more would only wait there, and a call that runs out of time here is certainly not applied.
+"""The queue for calls with a body above ``LARGE_BYTES``, and how many of them it admits at once.
+
+A node serves about two large calls at a time, so further calls would only wait at the node. Waiting in the client is
+better, because a call that times out here is certainly not applied.
 """
 
 UNBUILT: Final = "unbuilt"
 LARGE_COMMANDS: Final = 500
-"""The queue in which large sets, and batches above ``LARGE_COMMANDS``, wait before ``AsyncClient`` builds them."""
+"""``UNBUILT`` names the queue in which large calls wait before ``AsyncClient`` builds their requests.
+
+It takes large sets, and batches of more than ``LARGE_COMMANDS`` commands.
+"""
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
 """A call with less than this fraction of its timeout left is not admitted, as its outcome would likely be unknown."""
@@ -47,14 +53,17 @@ because a call's first attempt gets only half of the remaining time.
 """
 
 LARGE_TIME_LEFT_FACTOR: Final = 2.0
-"""A large call needs this many times the usual duration left, or half of its timeout, to be admitted at all. Its work
-takes long even at a healthy cluster, whereas small calls are quick again as soon as a stall is over.
+"""A large call is admitted only if it has this many times the usual duration left, or half of its timeout.
+
+A large call takes long even in a healthy cluster, whereas small calls are fast again as soon as a stall is over.
 """
 
 OVERLOADED_SHARE: Final = 0.25
 OVERLOADED_CALLS_MIN: Final = 128
-"""An event loop is *overloaded* if it was blocked for this share of a call's timeout. It may be too slow to finish a
-full queue's calls in time, so fewer are admitted, down to an eighth of a pipeline.
+"""An event loop is *overloaded* if it was blocked for the fraction ``OVERLOADED_SHARE`` of a call's timeout.
+
+Such a loop may be too slow to finish a full queue's calls in time. So fewer calls are admitted, down to
+``OVERLOADED_CALLS_MIN``, which is an eighth of a pipeline.
 """
 
 
@@ -89,7 +98,9 @@ class Queue:
         self.waiting: deque[Ticket] = deque()
         self._usual_s = 0.0
         self._set_aside = 0
-        """The places that count as ``in_progress``, but have no call."""
+        """How many of the places in ``in_progress`` have no call, because they are kept unused while the loop is
+        overloaded.
+        """
 
     def enter(self) -> bool:
         """Admit a call and return True if there is room. Otherwise the caller must append a ticket to ``waiting``."""
@@ -103,7 +114,11 @@ class Queue:
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float, *, is_overloaded: bool = False) -> None:
-        """End an admitted call. Its place is set aside if the loop ``is_overloaded``, and otherwise one comes back."""
+        """End an admitted call, and give its place to a waiting call.
+
+        If the event loop ``is_overloaded``, the place is kept unused instead, which lowers the concurrency. Otherwise
+        one place that was kept unused earlier is put back into use too.
+        """
         if is_overloaded and self.limit - self._set_aside > OVERLOADED_CALLS_MIN:
             self._set_aside += 1
         else:
@@ -116,7 +131,7 @@ class Queue:
             self._set_aside = 0
 
     def _pass_on(self, now: float) -> None:
-        """Give a place to the oldest waiting call if it has enough time left, or else to the newest.
+        """Admit the oldest waiting call if it has enough time left, or else the newest waiting call.
 
         The other calls keep their positions, since the cluster may have been slow only for a moment.
         """
@@ -139,7 +154,7 @@ class Queue:
         return ticket.deadline - now >= TIME_LEFT_FACTOR * self._usual_s
 
     def withdraw(self, ticket: Ticket, now: float) -> None:
-        """Give up a ticket whose call is over, and its place if it got one."""
+        """Cancel the ticket of a call that has ended. If the call was already admitted, free its place in the queue."""
         ticket.is_waiting = False
         if ticket.is_admitted:
             ticket.is_admitted = False

@@ -1,13 +1,13 @@
-"""The attempts of one call: which are open, whether any is in doubt, and whether another may begin. Does no I/O.
+"""Tracks the attempts of one call, and decides whether another attempt may begin. Does no I/O.
 
-An *attempt* is one request of the call, and is *in doubt* if it may have been applied. An open attempt of a mutation
-counts as in doubt. Invariants:
+An *attempt* is one request of the call. It is *in doubt* if it may have been applied. An unanswered attempt of a
+mutation counts as in doubt. Invariants:
 
 - A call with an attempt in doubt never ends as ``not_applied``, unless the cluster's state machine gave that result for
   the call's idempotency id.
 - If every attempt was refused, the call ends with the last refusal.
-- No attempt is begun if there is hardly time for an answer before the deadline, or if the cluster may have forgotten an
-  attempt in doubt by then.
+- No attempt is begun if there is hardly time for an answer before the deadline, or if the cluster may by then have
+  forgotten the idempotency id of an attempt in doubt.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ unknown outcome. It is about fifty times a node's usual latency, to allow for bu
 """
 
 LARGE_ATTEMPT_S: Final = 0.5
-"""The same for a large request that an overloaded node has refused."""
+"""The minimum time that must be left to retry a large request that an overloaded node has refused."""
 
 IDS_KEPT_S: Final = 300.0
-"""For how long after an attempt in doubt a write may be sent again. Nodes keep idempotency ids for ten minutes at most,
-and a request may reach them late.
+"""For how long a write may be resent after an attempt that may have been applied.
+
+Nodes keep idempotency ids for ten minutes at most, and a request may reach them late.
 """
 
 
@@ -53,17 +54,24 @@ class Attempt:
         self.blocked_s = 0.0
         """For how long the client's event loop was blocked while this attempt was open."""
         self.is_forwarded = False
-        """Whether it asks its node to forward it to a leader that the client does not reach."""
+        """Whether this attempt asks its node to forward it, because the client cannot reach the leader."""
         self.stays_open = False
-        """Whether its timeout is all the time that the call had left (see ``hedging``)."""
+        """Whether this attempt's timeout is the call's whole remaining time, instead of the usual half (see
+        ``hedging``).
+        """
 
     def is_past_half_time(self, now: float) -> bool:
-        """Whether the attempt stays open, and has used half of the time that it has beyond its wait."""
+        """Whether the attempt has the call's whole remaining time as its timeout, and has used half of that time.
+
+        The time that the call asks to wait for a key or a lock is not counted.
+        """
         age_s = now - self.sent_at - self.blocked_s
         return self.stays_open and age_s >= (self.send.timeout_s + self.call.wait_s) / 2
 
     def was_missed_by_client(self, failed: Failed) -> bool:
-        """Whether the attempt has timed out with the client blocked for at least half of the time."""
+        """Whether the attempt timed out while the client's own event loop was blocked for at least half of
+        the timeout.
+        """
         allowed_s = self.send.connect_timeout_s if failed.failure is Failure.NOT_SENT else self.send.timeout_s
         return failed.reason == TIMED_OUT and self.blocked_s >= allowed_s / 2
 
@@ -82,7 +90,7 @@ class Attempts:
         self.least_s = 0.0
         """No retry is begun with less time left than this."""
         self.may_be_applied = False
-        """Whether an attempt has ended in doubt."""
+        """Whether an attempt has ended with an unknown outcome, so that it may have been applied."""
         self._last_error: DkvError | None = None
         self._last_refusal: DkvError | None = None
         self._reason: DkvError | None = None
@@ -105,7 +113,7 @@ class Attempts:
         self.open.append(attempt)
 
     def end(self, send: Send | None) -> Attempt:
-        """Take the attempt with this request, or else the newest, out of the open ones."""
+        """Remove the open attempt whose request is ``send``, or the newest one if ``send`` is None, and return it."""
         place = len(self.open) - 1
         while send is not None and place >= 0 and self.open[place].send is not send:
             place -= 1
@@ -131,7 +139,9 @@ class Attempts:
         self.end_while_remembered(attempt)
 
     def end_while_remembered(self, attempt: Attempt) -> None:
-        """Bring the deadline forward, so that no attempt is begun once this one's id may be forgotten."""
+        """Shorten the call's deadline, so that no retry begins after the cluster may have forgotten this
+        attempt's id.
+        """
         self.deadline = min(self.deadline, attempt.sent_at + IDS_KEPT_S)
 
     # Errors

@@ -1,4 +1,4 @@
-"""Chooses the node for each attempt of one call, and tells ``Nodes`` what the attempts have shown. Does no I/O."""
+"""Chooses the node for each attempt of one call, and records the attempts' results in ``Nodes``. Does no I/O."""
 
 from __future__ import annotations
 
@@ -17,18 +17,25 @@ from dkv.client.requests.protocol import Reply
 from dkv.errors import DkvError
 
 HOPS_MAX: Final = 3
-"""The most redirects followed without a pause. One is normal, two happen in an election, and more is a loop."""
+"""The maximum number of redirects followed without a pause.
+
+One redirect is normal, two happen in an election, and more indicate a loop.
+"""
 
 CHANGE_EXCLUSION_S_MIN: Final = 0.02
-"""The minimum time for which a node is avoided after an error that ``is_of_change``: about one leadership transfer.
-The node cannot know how long a change takes, so its ``Retry-After`` is only a guess, and the call retries sooner.
+"""The minimum time for which a node is avoided after an error caused by a change of leader (``is_of_change``).
+
+It is about the duration of one leadership transfer. The node cannot know how long a change takes, so its
+``Retry-After`` is only a guess, and the call retries sooner.
 """
 
 _RENEWAL: Final = Kind.RENEWAL
 
 
 class NodeChoice:
-    """The nodes as one call has found them. If ``only`` is given, no other node is asked."""
+    """Chooses the nodes for one call, and remembers which have failed it. If ``only`` is given, no other node
+    is asked.
+    """
 
     def __init__(self, call: Call[Any], nodes: Nodes, probes: Probes, only: str | None) -> None:
         self._nodes = nodes
@@ -41,12 +48,16 @@ class NodeChoice:
         self.hops = 0
         """The redirects followed since the last pause."""
         self._is_get = call.f == "get" and not call.at_leader
-        """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
+        """Whether the call is a get that any node can serve. Such gets take similar times, so they measure a node's
+        latency.
+        """
         self._may_be_invited = self._is_get and call.queue == "linearizable"
         self._is_long = call.wait_s > 0
         self._kind = Kind.LARGE if len(call.request.body) > LARGE_BYTES and call.kind is not _RENEWAL else call.kind
         self.copy_interval_s = 0.0
-        """For a renewal that may pass a load balancer, the interval between its copies (``hedging``). Otherwise 0."""
+        """The interval at which a renewal is resent if it may be going through a load balancer (``hedging``), or else
+        0.
+        """
         self._latency: CallLatency | None = None
         self._failed: list[str] = []
         self._failed_at: float | None = None
@@ -58,7 +69,9 @@ class NodeChoice:
     # Choosing
 
     def next(self, unanswered: list[Attempt], now: float, *, any_speed: bool = False) -> str:
-        """Choose the next node. ``any_speed`` includes slow nodes, for use after the quick ones have failed."""
+        """Choose the node for the next attempt. ``any_speed`` allows slow nodes too, after the fast ones have
+        failed.
+        """
         if self.only is not None:
             return self.only
         avoid = [] if any_speed else self._failed
@@ -78,7 +91,9 @@ class NodeChoice:
         )
 
     def _unsound(self, failed: list[str]) -> list[str]:
-        """Return ``failed`` together with the suspects, unless that would leave no node."""
+        """Return the ``failed`` nodes plus those that have recently failed other calls, unless that would cover all
+        nodes.
+        """
         both = failed + [node for node in self._nodes.suspects() if node not in failed]
         return both if len(both) < len(self._nodes) else failed
 
@@ -88,7 +103,8 @@ class NodeChoice:
     def redirected(self, attempt: Attempt, error: DkvError, unanswered: list[Attempt], now: float) -> str | None:
         """Return the node to ask after a redirect, or None if the redirect seems out of date.
 
-        If the leader is unreachable, that is the same node again, which is then asked to forward the call.
+        If the client cannot reach the leader, the result is the node that sent the redirect. That node is then asked to
+        forward the call.
         """
         nodes = self._nodes
         node = attempt.node
@@ -118,7 +134,7 @@ class NodeChoice:
         return leader is not None and leader != node
 
     def second(self, unanswered: list[Attempt], now: float) -> str | None:
-        """Return the node for another request beside the ``unanswered`` ones, or None to keep waiting."""
+        """Return the node for a hedged request in addition to the ``unanswered`` ones, or None to keep waiting."""
         nodes = self._nodes
         last = unanswered[-1]
         latency = self._latency
@@ -154,7 +170,7 @@ class NodeChoice:
         return self._other_than(attempts.open, now)
 
     def for_copy(self, attempts: Attempts, now: float) -> str | None:
-        """Return the address for a renewal's next copy, or None to keep waiting."""
+        """Return the address to which an unanswered renewal is to be sent again, or None to keep waiting."""
         newest = attempts.newest
         if newest is None or now - newest.sent_at < self.copy_interval_s:
             return None
@@ -163,12 +179,15 @@ class NodeChoice:
         return self._other_than([newest], now)
 
     def _other_than(self, attempts: list[Attempt], now: float) -> str:
-        """Return an address that none of ``attempts`` has asked, or else one that they have."""
+        """Return an address to which none of ``attempts`` was sent. If there is no such address, return a used one."""
         asked = [attempt.node for attempt in attempts]
         return self._nodes.choose(now, at_leader=False, avoid=asked, any_speed=True, kind=self._kind)
 
     def connection_age_s_max(self, now: float) -> float:
-        """See ``Send.connection_age_s_max``."""
+        """Return the maximum age of a connection that the next request may reuse (``Send.connection_age_s_max``).
+
+        If the client has only one address, a call that has had a failure uses only connections opened since then.
+        """
         return math.inf if self._failed_at is None or len(self._nodes) > 1 else now - self._failed_at
 
     # Failures
@@ -182,13 +201,18 @@ class NodeChoice:
             self._probes.miss(node, now)
 
     def _overtaken(self, attempt: Attempt, by_node: str, now: float) -> None:
-        """Distrust a node whose request a later one has beaten. Past half time, that counts as a timeout."""
+        """Mark a node as suspect, because a later request of the call was answered before the node's own.
+
+        If the node's request has used half of its time, that also counts as a timeout of the node.
+        """
         self._nodes.latencies.of_node(attempt.node).is_suspect = True
         if attempt.node != by_node and attempt.is_past_half_time(now):
             self.lost(attempt.node, now)
 
     def blame(self, node: str, rule: Rule, now: float) -> None:
-        """Make this call leave ``node``. The client stops trusting the node only as far as the ``rule`` reaches."""
+        """Make this call avoid ``node``. Other calls avoid the node only if they are within the reach of the
+        ``rule``.
+        """
         is_wide = self._reach(rule) >= Reach.GROUP
         if is_wide:
             self._nodes.forget_leader(node, self.slot)
@@ -216,7 +240,10 @@ class NodeChoice:
         return wait_s
 
     def take_hint(self, node: str, error: DkvError) -> None:
-        """Learn the leader that a refusal names. An unknown address may be unreachable, behind a forwarding node."""
+        """Remember the leader that a refusal names, if the client already knows that address.
+
+        An unknown address is ignored, since it may be reachable only through a forwarding node.
+        """
         hint = error.leader
         if error.is_of_change and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
             self._nodes.learn(hint, self.slot)
@@ -234,7 +261,7 @@ class NodeChoice:
         return math.inf if self._latency is None else self._latency.late_s()
 
     def plan_copies(self, late_s: float, timeout_s: float) -> None:
-        """Decide whether a renewal gets copies, when its only open attempt begins."""
+        """Decide at which interval, if any, a renewal is resent. Called when its only open attempt begins."""
         self.copy_interval_s = 0.0 if self._nodes.is_direct else hedging.copy_interval_s(late_s, timeout_s)
 
     def began(self, attempt: Attempt, *, may_be_copied: bool) -> None:
@@ -251,7 +278,7 @@ class NodeChoice:
             self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
 
     def served(self, attempt: Attempt, reply: Reply, unanswered: list[Attempt], now: float, *, is_newest: bool) -> None:
-        """Record that ``attempt`` has ended the call, and has overtaken the older ones of ``unanswered``."""
+        """Record that ``attempt`` has completed the call, before the older attempts in ``unanswered`` were answered."""
         nodes = self._nodes
         if self._latency is not None:
             self._latency.record(now - attempt.sent_at, now)

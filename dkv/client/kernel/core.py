@@ -62,20 +62,27 @@ TABLE_TIMEOUT_S: Final = 0.25
 """The timeout for fetching a sharded cluster's routing table. It is short, because a call works without the table."""
 
 MARK_TIMEOUT_S: Final = 1.0
-"""The timeout for fetching a fresh mark, the same as for connecting. If that fails, the write uses an old mark."""
+"""The timeout for fetching a fresh *mark*, the cluster timestamp that a write carries (see ``marks``).
+
+It equals the timeout for connecting. If the fetch fails, the write uses an old mark.
+"""
 
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.1
 POLL_SHARE: Final = 0.05
-"""A call whose request is late, or that waits for an election, wakes regularly to see if its client has learnt of a new
-leader or a better node. The interval is ``POLL_SHARE`` of the call's age, from ``POLL_S_MIN`` to ``POLL_S_MAX``.
+"""The interval at which a waiting call checks whether its client has learnt of a new leader or a better node.
+
+This applies to a call whose request is late, or that waits for an election. The interval is the fraction ``POLL_SHARE``
+of the call's age, but at least ``POLL_S_MIN`` and at most ``POLL_S_MAX``.
 """
 
 _NEVER: Final = math.inf
 
 
 class State(Enum):
-    """What a call is waiting for. Attempts are open only while it awaits an answer, or pauses."""
+    """What a call is waiting for. It can have open attempts only while it awaits an answer or pauses between
+    retries.
+    """
 
     FETCHING_TABLE = "a sharded cluster's routing table"
     FETCHING_MARK = "a fresh mark"
@@ -98,7 +105,11 @@ _SERVED: Final = frozenset({200, 404, 409})
 
 
 class _Pause:
-    """A call's latest pause, which was its ``number``-th. ``leader_changes`` is the client's count when it began."""
+    """A call's latest pause between retries.
+
+    ``number`` counts the call's pauses so far. ``leader_changes`` is the number of leader changes that the client had
+    seen when the pause began.
+    """
 
     def __init__(self, number: int, seconds: float, now: float, leader_changes: int) -> None:
         self.number = number
@@ -110,7 +121,10 @@ class _Pause:
         return self._left_s <= 0 or now >= self._ends_at
 
     def wait(self, now: float, wake_s: float) -> Wait:
-        """Return the next step of the pause. Each step counts as waited, so the pause ends even if the clock stops."""
+        """Return the next ``Wait`` step of the pause.
+
+        The length of each step is subtracted from the remaining time, so the pause ends even if the clock stops.
+        """
         seconds = max(0.0, min(self._left_s, self._ends_at - now))
         self._left_s = seconds - min(seconds, wake_s)
         return Wait(seconds, wake_s)
@@ -160,7 +174,7 @@ class Operation(Generic[T]):
         self._choice = NodeChoice(call, nodes, self._probes, only)
         self._parts = SplitOutcomes(call.value) if call.is_split else None
         self._partial_reply: Reply | None = None
-        """The last reply to a non-atomic batch that left some of its commands open."""
+        """The last reply to a non-atomic batch in which some commands got no final result."""
         self._pause = _BEFORE_ANY_PAUSE
         self._encounter: _Encounter | None = None
         self._began_at = 0.0
@@ -190,7 +204,9 @@ class Operation(Generic[T]):
         return self._send_to_next(now)
 
     def advance(self, event: Event, now: float, of: Send | None = None) -> Step[T]:
-        """Return the step after ``event``, which is the outcome of the request ``of``, by default the last one."""
+        """Return the next step after ``event``. The event is the outcome of the request ``of``, by default the latest
+        one.
+        """
         if event is None:
             return self._resume(now)
         is_heard = self._choice.only is None or self._mark is not None
@@ -209,7 +225,9 @@ class Operation(Generic[T]):
         return self._on_mark(event, now)
 
     def wake(self, now: float) -> Step[T]:
-        """Return the next step when the last one's ``wake_s`` or ``seconds`` have passed without an outcome."""
+        """Return the next step after the previous step's ``wake_s`` or ``seconds`` have passed with no
+        request ending.
+        """
         if self._is_pausing():
             awaits_leader = self.state is State.AWAITING_LEADER
             if self._pause.is_over(now) or (awaits_leader and self._pause.leader_changes != self._leader_changes()):
@@ -256,12 +274,17 @@ class Operation(Generic[T]):
         return self._ask_for_headers(node, left_s)
 
     def _ask_for_headers(self, node: str, left_s: float) -> Send:
-        """Return a request that does nothing, whose reply has the node's mark and cluster."""
+        """Return a request without any effect, which is sent only to get the reply's ``X-DKV-Mark`` and
+        ``X-DKV-Cluster``.
+        """
         headers = foreign_nodes.credentials_of(self._call.request) | LAST_ON_CONNECTION
         return Send(node, Request("GET", marks.PATH, headers=headers), min(MARK_TIMEOUT_S, left_s / 8))
 
     def _on_mark(self, event: Reply | Failed, now: float) -> Step[T]:
-        """Continue after the request for a mark has ended. If it failed, switch to another node if there is one."""
+        """Continue after the request for a mark (the cluster timestamp that a write carries) has ended.
+
+        If that request failed, switch to another node if there is one.
+        """
         assert self._mark is not None, "a call without an id has asked for a mark"
         self._nodes.marks.is_asked_for = False
         node = self._mark.asked[-1]
@@ -295,7 +318,7 @@ class Operation(Generic[T]):
         return self._begin_attempt(node, attempts.deadline - now, now)
 
     def _before_overlap(self, oldest: Attempt) -> None:
-        """Prepare to send a mutation again while the attempt ``oldest`` is unanswered, and so may be applied."""
+        """Prepare to resend a mutation while the attempt ``oldest`` is still unanswered, and so may yet be applied."""
         self._attempts.end_while_remembered(oldest)
         if self._mark is not None:
             self._mark.was_sent(oldest.sent_at)
@@ -434,7 +457,9 @@ class Operation(Generic[T]):
         return self._on_refusal(attempt, refusal, now) if settled is None else self._done(attempt, settled, reply, now)
 
     def _change_token(self, attempt: Attempt, error: DkvError) -> bool:
-        """Let the client look for a newer access token, and return whether this call goes on with that."""
+        """After the access token was refused, let the client look for a newer one. Return whether the call retries with
+        it.
+        """
         credentials = None if self._new_credentials is None else self._new_credentials(attempt.send.request.headers)
         if credentials is None or self._call.token is not None:
             return False
@@ -470,7 +495,9 @@ class Operation(Generic[T]):
         return self._mark is not None and self._mark.is_earliest()
 
     def _renew_mark(self, attempt: Attempt, error: DkvError, now: float) -> bool:
-        """Take the new mark in the refusal of ``attempt`` if that is safe, and return whether it was taken."""
+        """Replace the call's expired mark (``marks``) by the one in the refusal, if that is safe. Return whether it was
+        replaced.
+        """
         mark = self._mark
         attempts = self._attempts
         if mark is None or not mark.renew(error.details.get("mark"), error.details.get("reach_s", IDS_KEPT_S), now):
@@ -501,7 +528,7 @@ class Operation(Generic[T]):
         return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
 
     def _on_missed(self, attempt: Attempt, failed: Failed, now: float) -> Step[T]:
-        """Go on after a timeout for which the node is not at fault."""
+        """Continue after a timeout that was caused by the client being blocked, and not by the node."""
         self._attempts.note_missed(attempt)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt(attempt)
@@ -543,7 +570,10 @@ class Operation(Generic[T]):
         return self._on_wipe_check(reply, now)
 
     def _on_wipe_check(self, event: Reply | Failed, now: float) -> Step[T]:
-        """Ask one address after the other, as long as the client's cluster may have been wiped."""
+        """Record one address's answer in the check whether the client's cluster was wiped, and query the next address.
+
+        The check ends as soon as a wipe is either confirmed or ruled out.
+        """
         met = self._encounter
         left_s = self._attempts.deadline - now
         self.state = _AWAITING_ANSWER
@@ -581,7 +611,10 @@ class Operation(Generic[T]):
         return self._retry_at(node, now)
 
     def _avoid(self, node: str, error: DkvError, rule: Rule, now: float) -> Step[T]:
-        """Avoid the node that refused, and try another. But wait for a busy leader, as others would redirect to it."""
+        """Avoid the node that refused the call, and try another node.
+
+        If the refusal came from a busy leader, pause instead, since the other nodes would only redirect to it.
+        """
         choice = self._choice
         wait_s = choice.exclude(node, error, rule, now - self._began_at, now)
         if choice.is_busy_leader(node, error):
@@ -591,14 +624,16 @@ class Operation(Generic[T]):
         return self._elsewhere(now, wait_s, awaits_leader=error.is_of_change)
 
     def _elsewhere(self, now: float, retry_after_s: float | None, *, awaits_leader: bool) -> Step[T]:
-        """Try another node at once, or pause first if that node has recently failed too."""
+        """Try another node at once. If the chosen node has recently failed too, pause first."""
         other = self._choice.next(self.unanswered, now)
         if self._choice.has_failed(other, now):
             return self._begin_pause(now, retry_after_s, awaits_leader=awaits_leader)
         return self._retry_at(other, now)
 
     def _retry_at(self, node: str, now: float) -> Step[T]:
-        """Send to ``node``, unless the call should keep waiting, as when that node has not answered it yet."""
+        """Send the call to ``node``, or keep waiting instead, for example if an earlier request to that node is
+        unanswered.
+        """
         if self._has_moved_on() or len(self.unanswered) >= hedging.OPEN_MAX:
             return self._wait(now)
         awaited = [attempt.node for attempt in self.unanswered if not attempt.is_past_half_time(now)]
@@ -649,7 +684,7 @@ class Operation(Generic[T]):
         return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
 
     def _resume(self, now: float) -> Step[T]:
-        """Go on after a pause, or after waiting for another call's mark."""
+        """Continue after a pause, or after waiting for another call to fetch a mark (see ``marks``)."""
         self.state = _AWAITING_ANSWER
         self._choice.hops = 0
         if self._mark is not None:

@@ -21,20 +21,25 @@ from dkv.errors import Busy, WrongCluster
 from dkv.protocol import cluster_header
 
 PING_PATH: Final = "/?ping"
-"""Nodes before 0.9 refuse it, but name their cluster all the same. Unlike ``/livez``, it leaves the connection with the
-node's fast HTTP handler.
+"""The path of the ping, by which the client learns which cluster a new connection leads to.
+
+Nodes before 0.9 refuse the request, but their reply still names their cluster. Unlike ``/livez``, this path keeps the
+connection in the node's fast HTTP handler.
 """
 
 HEADER: Final = cluster_header.HEADER.lower()
 
 
 def label_in(headers: Mapping[str, str]) -> str:
-    """Return a reply's ``X-DKV-Cluster``: "" if the node is in no cluster yet, ``UNNAMED`` if its version has none."""
+    """Return the cluster that a reply names in ``X-DKV-Cluster``.
+
+    The result is "" if the node is in no cluster yet, and ``UNNAMED`` if the node's version does not send the header.
+    """
     return headers.get(HEADER) or (cluster_header.UNNAMED if headers.get("x-dkv-term", "0") != "0" else "")
 
 
 def may_carry(send: Send, headers: Mapping[str, str]) -> bool:
-    """Whether a connection whose last reply had these headers may carry the request."""
+    """Whether the request may be sent on a connection, judging by the cluster in the ``headers`` of its last reply."""
     if not send.cluster or headers.get(HEADER) == send.cluster:
         return True
     label = label_in(headers)
@@ -50,7 +55,10 @@ def ping(send: Send) -> Request:
 
 
 def after_ping(send: Send, outcome: Reply | Failed) -> Reply | Failed | None:
-    """Return None if the request may follow a ping that has ended so. Otherwise return the unsent request's outcome."""
+    """Decide from a ping's ``outcome`` whether the request ``send`` may be sent on the same connection.
+
+    Return None if it may. Otherwise return the outcome to report for the unsent request.
+    """
     if isinstance(outcome, Failed):
         return Failed(Failure.NOT_SENT, outcome.reason)
     if cluster_header.differ(send.cluster, label_in(outcome.headers)):

@@ -2,21 +2,21 @@
 
 The first request stays open, and the first answer ends the call (Dean and Barroso, *The Tail at Scale*).
 
-- A read that any node serves is also sent to a node that is answering quickly. This is charged to the client's budget
-  for extra requests (``latencies``), unless the first node has stopped answering altogether. In an overloaded cluster
-  every node answers and none is quick, so hedging adds no load there.
+- A late read that any node can serve is also sent to a node that is answering fast. This is charged to the client's
+  budget for extra requests (``latencies``), unless the first node has stopped answering altogether. In an overloaded
+  cluster every node answers and none is fast, so hedging adds no load there.
 - A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
-  The same goes for a follower that is to forward it, once other calls have found the leader unreachable.
-- A poll that has no time for a retry, as at the end of a wait, stays open to the end. If it is for a key and its answer
-  is overdue, a second node is asked too.
-- A request usually times out after half of its call's time. It *stays open* instead, and the retry is sent beside it,
-  if there is only one address or if it is a renewal. A renewal must get through a cluster that is slow as a whole,
-  where each retry with half the time of the last would fail too. Other calls keep to half, so that an overloaded node
-  refuses them in time, and does not get each of them twice.
-- A renewal that a load balancer may have passed to a frozen node is sent again and again, since each *copy* may reach
-  another node. One request stays open for a cluster that is only slow. A copy is soon given up.
+  The call is also sent to a follower for forwarding, once other calls have found the leader unreachable.
+- A long poll that has no time for a retry, as at the end of a wait, stays open until its deadline. If it waits for a
+  key and its answer is overdue, a second node is asked too.
+- A request usually times out after half of its call's time. If there is only one address, or the call is a renewal, the
+  request *stays open* instead, and the retry is sent in parallel. A renewal must succeed even in a cluster that is slow
+  as a whole, where each retry with half the time of the previous one would fail too. Other calls keep the limit of
+  half, so that an overloaded node refuses them in time, and does not get each of them twice.
+- A renewal that a load balancer may have passed to a frozen node is resent repeatedly, since each *copy* may reach
+  another node. One request stays open, in case the cluster is only slow. The copies have short timeouts.
 - Behind a load balancer, a call with ``hedge_s`` is sent again after that time, for the same reason. Each further
-  request waits longer, so that they do not fill a link that is only slow.
+  request is sent after a longer wait, so that the requests do not fill a link that is only slow.
 """
 
 from __future__ import annotations
@@ -28,51 +28,63 @@ from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests.calls import Call, Kind
 
 OPEN_MAX: Final = 4
-"""How many requests of one call may be open at once: enough for a forwarding node, the old leader, and two
-elections.
+"""How many requests of one call may be open at once.
+
+That allows one to a forwarding node, one to the old leader, and one to the winner of each of two elections.
 """
 
 STALLED_S_MIN: Final = 0.2
 STALLED_FACTOR: Final = 4.0
-"""A node has *stalled* if it has answered no get for ``STALLED_FACTOR`` times the age at which a request counts as
-late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection stops a healthy node for less than that.
+"""The time without any answered get after which a node counts as *stalled*.
+
+It is ``STALLED_FACTOR`` times the age at which a request counts as late, and at least ``STALLED_S_MIN``. A checkpoint
+or a garbage collection stops a healthy node for less than that.
 """
 
 POLL_RETRY_S: Final = 0.5
-"""The time that a second node gets to answer in place of an overdue poll."""
+"""The time that a second node gets to answer when the first node's answer to a long poll is overdue."""
 
 COPY_INTERVAL_S: Final = 0.2
 COPIES_MIN: Final = 8
-"""The interval between the copies of a renewal, unless renewals usually take longer, or fewer than ``COPIES_MIN`` would
-fit into its timeout. With one of three nodes frozen, a copy on a new connection gets through in four of nine cases,
-since its ping must too. The default ``Retry`` allows 20 attempts, which take 4 s. All fail once in 100,000.
+"""``COPY_INTERVAL_S`` is the interval at which an unanswered renewal is resent behind a load balancer.
+
+The interval is longer if renewals usually take longer. It is shorter if fewer than ``COPIES_MIN`` copies would fit into
+the renewal's timeout.
+
+With one of three nodes frozen, a copy on a new connection gets through in four of nine cases, since the ping that
+precedes it must get through too. The default ``Retry`` allows 20 attempts, which take 4 s. The chance that all of them
+fail is 1 in 100,000.
 """
 
 COPY_TIMEOUT_INTERVALS: Final = 2.0
-"""A copy's timeout. So a renewal has two copies open at most."""
+"""The timeout of a resent renewal, in resend intervals. So at most two resent copies are open at a time."""
 
 COPIES_ON_OLD_CONNECTIONS: Final = 4
-"""A balancer of HTTP chooses a node for each request, so these first attempts take any idle connection. Later ones take
-a new connection, for a balancer of TCP.
+"""How many attempts of a renewal may reuse an idle connection.
+
+That is enough behind an HTTP load balancer, which chooses a node for each request. Later attempts open a new
+connection, because a TCP load balancer chooses a node only once per connection.
 """
 
 _SNAPSHOT: Final = Kind.SNAPSHOT
 
 
 def copy_interval_s(late_s: float, timeout_s: float) -> float:
-    """Return when a renewal with this timeout is sent again, if calls like it count as late after ``late_s``."""
+    """Return the interval at which a renewal with this timeout is resent, given that it counts as late after
+    ``late_s``.
+    """
     return min(max(late_s, min(COPY_INTERVAL_S, timeout_s / COPIES_MIN)), timeout_s / 2)
 
 
 def is_last_poll(call: Call[Any], left_s: float) -> bool:
-    """Return whether ``call`` is a poll whose time beyond its wait is too short to be split between two attempts."""
+    """Whether ``call`` is a long poll with too little time left, beyond its wait, to make a second attempt."""
     return call.wait_s > 0 and left_s < call.wait_s + 2 * POLL_RETRY_S
 
 
 def may_overlap(call: Call[Any]) -> bool:
     """Return whether two requests of ``call`` may be open at once.
 
-    That must be harmless even if the slower one reaches its node long after the call has ended.
+    That is allowed only if it is harmless for the slower request to reach its node long after the call has ended.
     """
     return call.resendable and call.kind is not _SNAPSHOT
 

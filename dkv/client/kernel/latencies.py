@@ -1,8 +1,9 @@
-"""Tracks how quickly each node answers one client, and the client's budget for extra requests. Does no I/O.
+"""Tracks how fast each node answers one client, and the client's budget for extra requests. Does no I/O.
 
-Extra requests are the second request of a call whose first is *late* (``hedging``), and test requests to slow nodes
-(``probes``). Nodes are compared with each other and never with a fixed limit, so a cluster that is slow as a whole has
-no slow node. All of this is only a hint: a wrong figure costs time or a request, and never causes a wrong answer.
+There are two kinds of extra requests: the second request of a call whose first is *late* (``hedging``), and test
+requests to slow nodes (``probes``). Nodes are compared with each other and never with a fixed limit, so a cluster that
+is slow as a whole has no slow node. All of this is only a hint: a wrong measurement costs time or a request, and never
+causes a wrong answer.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ requests per call.
 """
 
 EXTRA_BURST: Final = 10.0
-"""The maximum balance of the budget, in requests. A node that stops delays only a few gets before it is avoided."""
+"""The maximum number of extra (hedged) requests that a client can save up.
+
+That is enough because a node that stops answering delays only a few gets before the client avoids it.
+"""
 
 
 def _smoothed(usual_s: float, sample_s: float) -> float:
@@ -53,7 +57,9 @@ class NodeLatency:
         self.usual_s = 0.0
         """The moving average of the latency; 0 until a get has been answered."""
         self.is_suspect = False
-        """Whether the node has failed, refused, or been beaten by a later request, and has served nothing since."""
+        """Whether the node has served nothing since it last failed, refused a call, or lost the race against a hedged
+        request.
+        """
         self.measured_at: float = -math.inf
         self.open: dict[object, float] = {}
         """When each unanswered get was sent, the oldest first."""
@@ -110,14 +116,19 @@ class Latencies:
         self._nodes.pop(node, None)
 
     def is_surely_quick(self, node: str, now: float) -> bool:
-        """A cheap check that ``node`` is among the ``quickest``. If it returns False, all nodes must be compared."""
+        """A cheap check that ``node`` is one of the fast nodes that ``quickest`` would return.
+
+        False means only that all nodes must be compared to find out.
+        """
         latency = self.of_node(node)
         return not latency.is_suspect and latency.expected_s(now) <= (
             self._limit_s if now < self._limit_until else SLOWER_BY_S
         )
 
     def quickest(self, nodes: list[str], now: float) -> list[str]:
-        """Return those of ``nodes`` that are neither suspect nor slow. If all are suspect, only speed counts."""
+        """Return those of ``nodes`` that are not slow and have not failed recently. If all have failed, only speed
+        counts.
+        """
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
         limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S
@@ -126,7 +137,7 @@ class Latencies:
         return [node for place, node in enumerate(trusted) if expected_s[place] <= limit_s]
 
     def earn(self) -> None:
-        """Add one call's share to the budget."""
+        """Add the credit that one call earns to the budget for extra requests."""
         if self._extra < EXTRA_BURST:
             self._extra += EXTRA_SHARE
 

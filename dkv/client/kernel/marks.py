@@ -15,16 +15,22 @@ from typing import Final
 from dkv.protocol import cluster_header, marks
 
 PATH: Final = "/livez"
-"""The route that a client requests to get a mark. Nodes of every version answer it at once, even without a leader."""
+"""The route that a client requests to get an ``X-DKV-Mark``. Nodes of every version answer it at once, even without a
+leader.
+"""
 
 REST_S: Final = 30.0
-"""How long a mark counts as fresh. After this time without a reply, a write first asks for a new mark. A cluster still
-accepts a mark of this age unless it is flooded with single writes, and a client that writes every few seconds never has
-to ask.
+"""How long a received mark (a cluster timestamp that writes carry) counts as fresh.
+
+After this time without a reply, a write first asks for a new mark. A cluster still accepts a mark of this age unless it
+is flooded with single writes. A client that writes every few seconds never has to ask.
 """
 
 MARK_ASKS_MAX: Final = 3
-"""How many nodes a write asks for a mark in a row. Each gets an eighth of the time left, so two thirds remain."""
+"""The maximum number of nodes that a write asks for a mark (a cluster timestamp), one after another.
+
+Each request gets an eighth of the time left, so two thirds of the call's time remain afterwards.
+"""
 
 MARK_WAIT_S: Final = 0.002
 MARK_WAITS_MAX: Final = 6
@@ -33,11 +39,15 @@ to ``MARK_WAITS_MAX`` times (126 ms in all). Otherwise a thousand tasks starting
 """
 
 NEW_MARKS_MAX: Final = 3
-"""How often one call may replace an expired mark. It needs several if it spans Raft groups whose marks differ."""
+"""How many times one call may replace an expired mark (the cluster timestamp that a write carries).
+
+A call needs several replacements if it spans Raft groups whose marks differ.
+"""
 
 REACH_SHARE: Final = 0.8
-"""The fraction of the cluster's retention time for ids (``reach_s``) that a call may rely on. Within it the cluster has
-forgotten no attempt, even if the clocks of client and leader are each off by a tenth.
+"""The fraction of the cluster's retention time for idempotency ids (``reach_s``) that a call may rely on.
+
+Within that time the cluster has forgotten no attempt, even if the clocks of client and leader are each off by a tenth.
 """
 
 _MARK: Final = marks.HEADER.lower()
@@ -45,12 +55,14 @@ _CLUSTER: Final = cluster_header.HEADER.lower()
 
 
 class Marks:
-    """The newest mark and its age, shared by all operations of one client."""
+    """The newest mark (cluster timestamp) that a client has received, and its age. All calls of the client share it."""
 
     def __init__(self) -> None:
         self.newest: int = marks.EARLIEST
         self.is_asked_for = False
-        """Whether a call has asked for a mark and has no reply yet. That call may have been cancelled since."""
+        """Whether some call has requested a new mark, and no reply has come yet. That call may have been cancelled
+        since.
+        """
         self._text = self._cluster = ""
         self._fresh_until: float | None = None
 
@@ -58,7 +70,7 @@ class Marks:
         return self._fresh_until is not None and now < self._fresh_until
 
     def hear(self, headers: Mapping[str, str], now: float) -> None:
-        """Take the mark from the headers of any reply, whose names are in lower case."""
+        """Store the ``X-DKV-Mark`` from the headers of any reply. The header names must be in lower case."""
         text = headers.get(_MARK)
         if text is None:
             if headers.get("x-dkv-term", "0") != "0":  # A member whose version has no marks, so do not ask.
@@ -76,15 +88,19 @@ class Marks:
         self._fresh_until = now + REST_S
 
     def served(self, now: float) -> None:
-        """Record a successful write, so that the next one does not ask for a mark, even if the reply had none."""
+        """Record a successful write. The next write then does not first fetch a mark, even if this reply had no
+        ``X-DKV-Mark``.
+        """
         self._fresh_until = now + REST_S
 
 
 class CallMark:
-    """The mark of one write, which all its attempts carry.
+    """The mark (cluster timestamp) of one write, which all attempts of the write carry.
 
     Invariant: once an attempt was sent, the call gets another mark only if it is certain that no attempt was applied.
-    ``EARLIEST`` is an exception, since an attempt that carries it never had a mark's protection, only its id's.
+
+    The mark ``EARLIEST`` is an exception. An attempt that carries it is protected against being applied twice only by
+    its idempotency id, not by the mark.
     """
 
     def __init__(self, client: Marks) -> None:
@@ -104,9 +120,12 @@ class CallMark:
             self._sent_at = sent_at
 
     def choose(self, node: str, now: float, *, may_be_applied: bool) -> bool:
-        """Take the client's newest mark, if the call still may. Returns False to ask ``node`` for one first.
+        """Adopt the client's newest mark, unless the call must keep the one that it has already sent.
 
-        A cluster with marks applies no attempt that carries ``EARLIEST``, so that is replaced even after it was sent.
+        Returns False if a fresh mark should first be fetched from ``node``.
+
+        A cluster that uses marks applies no attempt that carries ``EARLIEST``, so that value is replaced even after it
+        was sent.
         """
         if self._sent_at is not None and (may_be_applied or not self.is_earliest()):
             return True
@@ -124,13 +143,15 @@ class CallMark:
         return wait_s
 
     def renew(self, mark: int | None, reach_s: float, now: float) -> bool:
-        """Replace an expired mark with the one in its refusal if that is safe, and return whether it was replaced.
+        """Replace an expired mark with the ``mark`` from the refusal if that is safe, and return whether it was
+        replaced.
 
-        A mark expires if its client is idle while others write. The caller has checked that no attempt is in doubt. But
-        a proxy may have sent an attempt twice, so the first attempt must also be too recent to have been forgotten.
+        A mark expires if its client is idle while others write. The caller has checked that no attempt has an unknown
+        outcome. But a proxy may have sent an attempt twice, so the first attempt must also be so recent that the
+        cluster cannot have forgotten its id.
 
-        ``EARLIEST`` expires when the cluster is upgraded, and is replaced even if an attempt is in doubt. The same test
-        of that attempt's age shows that its id is not forgotten.
+        ``EARLIEST`` expires when the cluster is upgraded, and is replaced even if an attempt has an unknown outcome.
+        The same check of the attempt's age shows that its id is not forgotten.
         """
         if self._sent_at is None or now - self._sent_at >= REACH_SHARE * reach_s:
             return False

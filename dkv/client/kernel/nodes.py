@@ -1,12 +1,13 @@
 """Parses addresses, and chooses the node for each request. Does no I/O.
 
-A request goes to the leader if only the leader serves it, or has invited it (``dkv.protocol.invitations``). Other
-requests go to the quick nodes in turn. A node that has failed is *excluded* for a while, for the calls that
-``refusals`` names. It is still asked if no other is left, so a wrong exclusion only costs time, and never makes a call
-fail.
+A request goes to the leader if only the leader serves it, or if the leader has asked for the client's reads
+(``dkv.protocol.invitations``). Other requests go to the fast nodes in turn. A node that has failed is *excluded* for a
+while, for the calls that the table in ``refusals`` specifies. It is still asked if no other node is left, so a wrong
+exclusion only costs time, and never makes a call fail.
 
 A node is *unreachable* from when it leaves a request unanswered until it answers one. If the other nodes still name it
-as the leader, only this client's link to it may be broken. Its calls then go to another node, which forwards them.
+as the leader, perhaps only this client's link to it is broken. Calls for that leader then go to another node, which
+forwards them.
 
 In a sharded cluster each key belongs to a *slot*, and each slot to a Raft group. The leader is then that of the key's
 group, and nodes without a replica of that group are left out.
@@ -42,8 +43,10 @@ followed meanwhile.
 """
 
 UNREACHABLE_S: Final = 30.0
-"""How long a node counts as unreachable without a new failure. That covers the pause between two renewals of a lease
-of a minute, so that they do not each wait for a timeout.
+"""How long a node counts as unreachable after its latest failure.
+
+That covers the interval between two renewals of a one-minute lease, so that not every renewal waits for a timeout at
+that node.
 """
 
 _Scope = tuple[int, str]
@@ -127,10 +130,10 @@ class Nodes:
         self.is_direct = False
         """Whether the client uses the nodes' own advertised addresses, and so is not behind a load balancer."""
         self._term = -1
-        """The highest term in which a node has named a leader; -1 until a member has answered."""
+        """The highest Raft term for which a reply has named a leader; -1 until a cluster member has answered."""
         self._term_text = ""
         self.elections = 0
-        """The number of new terms with a leader that replies have shown."""
+        """The number of elections that the client has noticed, which are new Raft terms with a leader."""
         self.avoided: str | None = None
         """The node that the last ``choose`` skipped because it was slow or had recently failed, if any."""
         self.latencies = Latencies()
@@ -144,7 +147,9 @@ class Nodes:
         self.marks = Marks()
         self.leader: str | None = None
         self.spreads_reads = spreads_reads
-        """Whether the client ignores invitations."""
+        """Whether the client spreads its reads over all nodes even if the leader asks for them
+        (``X-DKV-Read-Here``).
+        """
         self._inviter = ""
         self._invited_until = -math.inf
         self.cluster = ""
@@ -168,7 +173,7 @@ class Nodes:
         return slot_of(key) if key is not None and self.routes.is_sharded else None
 
     def leader_of(self, slot: int | None) -> str | None:
-        """Return the node that takes writes for ``slot``. If unknown, it is group 1's leader, which relays them."""
+        """Return the leader for ``slot``. If that is unknown, return the leader of group 1, which relays the writes."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
     def unreachable_leader(self, slot: int | None) -> str | None:
@@ -200,8 +205,8 @@ class Nodes:
     ) -> str:
         """Choose the node to ask next. If all are excluded, choose the one whose exclusion ends first.
 
-        A node in ``avoid`` is chosen only if it leads or no other is left. With ``any_speed``, nodes that are slow or
-        have recently failed get their turn too.
+        A node in ``avoid`` is chosen only if it is the leader or no other node is left. With ``any_speed``, nodes that
+        are slow or have recently failed can be chosen too.
         """
         self.avoided = None
         if self._excluded_until and now >= self._all_free_at:
@@ -240,7 +245,7 @@ class Nodes:
         return now < self._invited_until and len(self.latencies.of_node(self._inviter).open) < invitations.REQUESTS_MAX
 
     def hear_invitation(self, node: str, headers: Mapping[str, str], now: float) -> None:
-        """Record whether ``node`` has sent an invitation with the value of a linearizable get."""
+        """Record whether the reply of ``node`` to a linearizable get asks for further gets (``X-DKV-Read-Here``)."""
         if _INVITATION in headers and not self.spreads_reads:
             self._inviter = node
             self._invited_until = now + invitations.VALID_S
@@ -266,7 +271,11 @@ class Nodes:
         return now
 
     def _scopes(self, slot: int | None, kind: Kind) -> list[_Scope]:
-        """Return the scopes that a call is in: those of its kind and its group, and its widest two."""
+        """Return the scopes in which an exclusion of a node applies to a call of this slot and kind, narrowest first.
+
+        They are: this kind of call in this Raft group; the whole group; all calls, or all long requests if this is one;
+        and all calls.
+        """
         group = self.routes.group_of(slot) or -1 - (slot or 0)  # Without a table, each slot stands for itself.
         return [(group, kind.name), (group, ""), _ALL_LONG if kind in LONG_KINDS else _ALL, _ALL]
 
@@ -279,7 +288,10 @@ class Nodes:
         slot: int | None = None,
         kind: Kind = _ANY_KIND,
     ) -> None:
-        """Avoid ``node`` for ``seconds``, within the ``reach`` of what a call of this slot and kind has met there."""
+        """Avoid ``node`` for ``seconds``, after it has failed a call of this slot and kind.
+
+        ``reach`` says which other calls avoid the node too.
+        """
         if reach is not Reach.CALL:
             scope = self._scopes(slot, kind)[0 if reach is Reach.KIND else 1 if reach is Reach.GROUP else 2]
             self._all_free_at = max(self._all_free_at, now + seconds)
@@ -364,9 +376,10 @@ class Nodes:
     ) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
 
-        ``is_voter`` has each member's address. Learners are not added, as they may have no data yet. A client that uses
-        none of the members' addresses is behind a load balancer, and changes nothing. Unless the list ``is_current``,
-        no address is dropped. ``aliases`` are the IP addresses, with ports, for which the given host names stand.
+        ``is_voter`` says for each member's address whether it votes. Learners are not added, as they may have no data
+        yet. A client that uses none of the members' addresses is behind a load balancer, and changes nothing. No
+        address is dropped unless ``is_current`` is true. ``aliases`` are the IP addresses, with ports, to which the
+        client's configured host names resolve.
         """
         reached = [address for address in is_voter if address in aliases]
         if not reached and not any(address in is_voter for address in self._known):
@@ -386,7 +399,11 @@ class Nodes:
         return {lineage.HEADER: self.cluster, lineage.STRICT_HEADER: "1"} if self.cluster else {}
 
     def forget_leader(self, node: str, slot: int | None = None) -> None:
-        """Forget that ``node`` leads. If it was named although it is unreachable, a further failure is no news."""
+        """Forget that ``node`` is the leader.
+
+        If the node is already known to be unreachable, it remains the client's default leader. Other nodes have named
+        it in spite of that, so a further failure says nothing new.
+        """
         if self.leader == node and slot not in self.routes.leaders and not self.is_unreachable(node):
             self.leader = None
         if slot is not None:
@@ -405,7 +422,9 @@ class Nodes:
         return leader
 
     def admit(self, named: str | None) -> str | None:
-        """Add an address that a node has named, and return it; None if it is invalid or there are too many."""
+        """Add an address that a node has reported, and return it. Return None if it is invalid or too many
+        are known.
+        """
         if named is None or named in self._known:
             return named
         try:

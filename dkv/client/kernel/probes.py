@@ -1,8 +1,8 @@
 """Probes: requests that a client sends in the background, so that no call waits for them. Does no I/O.
 
-They find the leader, test whether an avoided node is quick or reachable again, and list the members. A call asks for
-one with a ``want_`` method. The client takes the probes that are ``due``, sends them, and reports each outcome.
-All limits here expire with time, so a probe whose outcome is never reported, as after a fork, blocks nothing.
+Probes find the leader, test whether an avoided node is fast or reachable again, and list the members. A call requests a
+probe with one of the ``want_`` methods. The client takes the probes that are ``due``, sends them, and reports each
+outcome. All limits here expire with time, so a probe whose outcome is never reported, as after a fork, blocks nothing.
 """
 
 from __future__ import annotations
@@ -26,29 +26,35 @@ TIMEOUT_S: Final = 1.0
 LEADER_INTERVAL_S_MIN: Final = 0.02
 LEADER_INTERVAL_S_MAX: Final = 0.5
 LEADER_INTERVAL_SHARE: Final = 0.1
-"""The interval between probes for the leader is ``LEADER_INTERVAL_SHARE`` of the time for which the client has been
-probing, within the two bounds. So the client learns of a new leader about a tenth of the election's length late, and
-sends about 25 probes in the first second, however many calls wait.
+"""The interval between probes for the leader, as a fraction of the time for which the client has been probing.
+
+The interval stays within the minimum and maximum above. So the client learns of a new leader with a delay of about a
+tenth of the election's length. It sends about 25 probes in the first second, however many calls are waiting.
 """
 
 WAITER_INTERVAL_S: Final = 1.0
-"""The interval between probes for the leader while calls only wait for locks. Such a wait is long at a healthy leader
-too, and a thousand programs may be waiting.
+"""The interval between probes for the leader while the only open calls are waits for locks.
+
+It is long because such waits take long at a healthy leader too, and a thousand programs may be waiting.
 """
 
 TRIAL_INTERVAL_S: Final = 0.5
 """The interval between test reads at a node that gets are avoiding, and between probes of an unreachable leader."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""The interval between probes for the members. An address that stops answering causes one at once, but only once in
-this time. A client that was given several addresses waits this long for the first probe too, so that a short program
-sends none. A client with one address has no other node to ask later. It probes with its second call, or as soon as a
-member has answered a watch or a call that ``starts_lease``.
+"""The interval between background requests (probes) for the list of members.
+
+An address that stops answering triggers a probe at once, but at most once per interval. A client that was given several
+addresses also waits this long before its first probe, so that a short program sends none. A client with one address
+would have no other node to ask later. So it probes with its second call, or as soon as a member has answered a watch or
+a call with ``starts_lease``.
 """
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
-"""The headers for the client's own requests, such as probes. After a request for such a route, a node serves the
-connection with its slower HTTP handler for good, and offers no pipelining on it. So the connection is not reused.
+"""The header that closes the connection after one of the client's internal requests, such as a probe.
+
+After a request for such a route, a node permanently serves the connection with its slower HTTP handler, and offers no
+pipelining on it. So the connection is not worth reusing.
 """
 
 _READ: Final = frozenset({200, 400, 404})
@@ -110,15 +116,15 @@ class Probes:
         self._credentials = credentials or {}
         self.due: list[Probe] = []
         self.members_at = -math.inf
-        """When ``want_members`` is next due."""
+        """The time at which the next background request for the list of members (``want_members``) is due."""
         self.on_members: Callable[[Reply], None] | None = None
-        """Is given each list of members too."""
+        """An optional callback that also receives each reply with a list of members."""
         self._leader_pace = _Pace()
         self._table_pace = _Pace()
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
         self._missed_at: dict[str, float] = {}
-        """When each address has last caused a probe for the members."""
+        """For each address, when its failure to answer last triggered a probe for the list of members."""
         self._rotation = 0
         self._waiter_probe_at = self._confirmation_at = -math.inf
 
@@ -129,7 +135,7 @@ class Probes:
     def want_leader(self, now: float, slot: int | None, silent: str | None) -> None:
         """Schedule a probe for the leader of ``slot``, if one is due.
 
-        ``silent`` is a node that has left a call unanswered, and is not asked if there is another.
+        ``silent`` is a node that has left a call unanswered. The probe goes to that node only if there is no other.
         """
         nodes = self._nodes
         others = [node for node in nodes.known if node != silent] or nodes.known
@@ -150,13 +156,19 @@ class Probes:
             self.want_leader(now, None, silent)
 
     def want_confirmation(self, node: str, now: float) -> None:
-        """Ask ``node`` who leads. It has served a call in an unreachable node's place, perhaps by forwarding it."""
+        """Schedule a probe that asks ``node`` who the leader is.
+
+        Called after ``node`` has served a call that an unreachable node did not answer. It may be the new leader, or
+        may only have forwarded the call.
+        """
         if now >= self._confirmation_at and self._nodes.has_met_member:
             self._confirmation_at = now + TIMEOUT_S
             self._ask(node, "/leader", self._on_leader, now)
 
     def want_contact(self, leader: str, now: float) -> None:
-        """Schedule a probe of the unreachable ``leader``, if one is due. Any reply sends the calls back to it."""
+        """Schedule a probe of the unreachable ``leader``, if one is due. After any reply, calls go to it directly
+        again.
+        """
         if now < self._busy_until.get(leader, now):
             return
 
@@ -179,14 +191,16 @@ class Probes:
             self._ask_for_members([], now)
 
     def miss(self, node: str, now: float) -> None:
-        """Ask for the members, because ``node`` has stopped answering. It may have been replaced."""
+        """Schedule a probe for the list of members, because ``node`` has stopped answering and may have been
+        replaced.
+        """
         if now >= self._missed_at.get(node, -math.inf) + MEMBERS_INTERVAL_S and len(self._nodes) > 1:
             self._missed_at = {each: at for each, at in self._missed_at.items() if now < at + MEMBERS_INTERVAL_S}
             self._missed_at[node] = self.members_at = now
             self.want_members(now)
 
     def _ask_for_members(self, asked: list[str], now: float) -> None:
-        """Ask one address after the other, each once at most, until a node answers that knows the leader."""
+        """Ask the addresses for the list of members, each at most once, until a node that knows the leader answers."""
         nodes = self._nodes
         others = [node for node in nodes.known if node not in asked]
         if not others:
@@ -201,10 +215,11 @@ class Probes:
         self._ask(node, "/nodes", self.hear_members, now, ask_next)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
-        """Schedule a copy of a get's ``request`` to ``node``, which the get has avoided, to measure its latency again.
+        """Schedule a test read at ``node``, which a get has avoided, to measure that node's latency again.
 
-        The copy has the same read level and access token. It is charged to the budget for extra requests, and is not
-        sent if that would leave less than half of the budget for calls that are late.
+        The test read is a copy of the get's ``request``, with the same read level and access token. It is charged to
+        the budget for extra requests. It is not sent if that would leave less than half of the budget for hedging late
+        calls.
         """
         latencies = self._nodes.latencies
         latency = latencies.of_node(node)
@@ -236,7 +251,7 @@ class Probes:
         now: float,
         on_no_news: Callable[[float], None] | None = None,
     ) -> None:
-        """Schedule a probe. ``on_no_news`` is called unless a node answers that is up to date."""
+        """Schedule a probe. ``on_no_news`` is called if no reply comes, or if the replying node is not up to date."""
 
         def report(outcome: Reply | Failed, ended_at: float) -> None:
             self._busy_until.pop(node, None)
@@ -271,5 +286,7 @@ class Probes:
             self.on_members(reply)
 
     def _is_current(self, reply: Reply) -> bool:
-        """Whether the sender knows the newest leader. A node that is cut off or was removed has an old list."""
+        """Whether the reply's sender knows the newest leader. A node that is cut off or removed has an old
+        member list.
+        """
         return self._nodes.hear_term(reply.headers) and "x-dkv-leader" in reply.headers

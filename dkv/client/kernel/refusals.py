@@ -1,8 +1,9 @@
-"""The one table of refusals: how far each reaches, and what the refused call does next. Pure.
+"""The table that says, for each refusal, which calls avoid the node and what the refused call does next. Pure.
 
-A client avoids a node that has refused, but only for the calls that would be refused too. Where one code has several
-causes, the table has the narrowest reach. That costs each other kind of call one refusal of its own, whereas a reach
-that is too wide shuts calls out from a leader that would serve them.
+A client avoids a node that has refused a call, but only for the calls that would be refused too. These calls are the
+refusal's *reach*. If one error code has several causes, the table uses the narrowest reach. That costs each other kind
+of call one refusal of its own. A reach that is too wide would be worse: it would keep calls away from a leader that
+would serve them.
 
 Invariant: a refusal delays no call outside its reach.
 """
@@ -18,7 +19,9 @@ from dkv.errors import DkvError
 
 
 class Reach(IntEnum):
-    """Which calls of a client a node's refusal concerns. Each reach includes those before it."""
+    """Which of a client's calls avoid a node after it has refused one. Each value includes the calls of the
+    lower ones.
+    """
 
     CALL = 0
     KIND = 1
@@ -28,7 +31,7 @@ class Reach(IntEnum):
 
 
 class Reaction(Enum):
-    """What a call does after a refusal that is retryable. Any other ends the call."""
+    """What a call does after a retryable refusal. A refusal that is not retryable ends the call."""
 
     FOLLOW = "the hint to another node, at once"
     ELSEWHERE = "another node at once; this one is avoided for a while"
@@ -39,7 +42,7 @@ class Rule(NamedTuple):
     reach: Reach
     reaction: Reaction
     reach_for_locks: Reach | None = None
-    """The reach if a call for one lock is refused, where that is narrower."""
+    """A narrower ``reach`` that applies instead if the refused call is for a single lock."""
 
 
 _OF_THIS_CALL: Final = Rule(Reach.CALL, Reaction.PAUSE)
@@ -65,16 +68,22 @@ RULES: Final[Mapping[str, Rule]] = {
 NO_REPLY: Final = RULES["UNREACHABLE"]
 
 LONG_KINDS: Final = frozenset({Kind.KEY_WAIT, Kind.LOCK_WAIT, Kind.WATCH})
-"""The *long requests*. A node may lack room or time for these alone, so it is never avoided for short calls because
-of one.
+"""The kinds of *long requests*: waits and watches.
+
+A node may lack capacity or time for these alone, so their refusal never makes short calls avoid the node.
 """
 
 _OF_ONE_GROUP: Final = frozenset({Kind.READ, Kind.LEADER_READ, Kind.WRITE, Kind.LOCK})
-"""The kinds that need one Raft group. The others may need several, and a refusal does not say which has failed."""
+"""The kinds of calls that involve exactly one Raft group.
+
+Other kinds may involve several groups, and a refusal does not say which group has failed.
+"""
 
 
 def is_of_large_requests(error: DkvError) -> bool:
-    """Whether a node has refused a large request that would have waited too long among the others."""
+    """Whether the error says that a large request was refused because it would have waited too long in the node's
+    queue.
+    """
     return error.code == "BUSY" and "waiting" in error.details
 
 
@@ -85,7 +94,9 @@ def rule_for(error: DkvError) -> Rule:
 
 
 def reach_of(rule: Rule, kind: Kind, *, is_sharded: bool) -> Reach:
-    """Return how far a refusal reaches that a call of this kind has got."""
+    """Return which calls should avoid a node that has refused a call of this ``kind`` with an error of this
+    ``rule``.
+    """
     if rule.reach_for_locks is not None and kind in (Kind.LOCK, Kind.LOCK_WAIT):
         return rule.reach_for_locks
     if rule.reach is Reach.GROUP and (kind in LONG_KINDS or (is_sharded and kind not in _OF_ONE_GROUP)):

@@ -23,7 +23,7 @@ class SplitOutcomes:
         self._unknown: set[int] = set()
         self._answers: dict[int, Answer | DkvError] = {}
         self._sent: Sequence[int] = range(len(commands))
-        """The places of the commands that an attempt carries."""
+        """The positions in the batch of the commands that each attempt still sends."""
         self.is_narrowed = False
 
     def note_unknown(self) -> None:
@@ -41,7 +41,7 @@ class SplitOutcomes:
 
     @property
     def open_places(self) -> list[int]:
-        """The places of the commands that have no final result yet."""
+        """The positions in the batch of the commands that have no final result yet."""
         return [place for place, each in self._answers.items() if not _is_final(each)]
 
     @property
@@ -50,11 +50,12 @@ class SplitOutcomes:
         return not (self._unknown & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
-        """Limit further attempts to the ``open_places``, and return those.
+        """Limit further attempts to the commands that have no final result yet, and return their positions in the
+        batch.
 
-        Called when the call takes a new mark (``dkv.protocol.marks``). The finished commands must not be sent again:
-        their idempotency ids are stored with the old mark, so they could be forgotten while the new one is still
-        accepted, and the commands would be applied twice.
+        Called when the call takes a new mark (``dkv.protocol.marks``). The finished commands must not be sent again.
+        Their idempotency ids are stored with the old mark, so the cluster could forget them while it still accepts the
+        new mark, and would then apply the commands twice.
         """
         self._sent = places = self.open_places
         self.is_narrowed = True

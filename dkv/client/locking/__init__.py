@@ -1,1 +1,1 @@
-"""What a client holds for a time and renews: locks, elections and ephemeral keys."""
+"""The things that a client holds for a limited time and keeps renewing: locks, elections and ephemeral keys."""

@@ -35,7 +35,10 @@ from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome, Unauthorized
 
 REMOVAL_TIMEOUT_S: Final = 2.0
-"""The timeout of each request at the end of the block (``releases``). If no node can be reached, the key expires."""
+"""The timeout of each request that deletes the key at the end of the block (see ``releases``).
+
+If no node can be reached, the key expires instead.
+"""
 
 RENEWAL_TIMEOUT_S_MIN: Final = 1.0
 RENEWAL_TIMEOUT_S_MAX: Final = 5.0
@@ -45,7 +48,10 @@ RETRY_S: Final = 0.25
 """The pause after a renewal that has failed at all nodes."""
 
 GRID_S: Final = 0.25
-"""Renewals are due at multiples of this, or of a tenth of a shorter time to live, so that many share a batch."""
+"""Renewal times are rounded to multiples of this, so that many renewals share a batch.
+
+If a tenth of the time to live is shorter than this, that is used instead.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,8 +67,9 @@ class _Write:
 class Registration:
     """The state machine of one ephemeral key, from its first write to its deletion. Does no I/O.
 
-    A renewal may run beside a change of the value or the end of the block. None waits for another: there is one
-    unsettled write at most, and whichever of them meets that write sends it too.
+    A renewal may run concurrently with a change of the value or with the end of the block. None of these operations
+    waits for another. Instead, at most one write has an unknown outcome at any time, and each operation that finds such
+    a write sends it too.
     """
 
     def __init__(
@@ -82,7 +89,7 @@ class Registration:
         """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
         self.guard: object = None
-        """See ``interruptions.guard_block``."""
+        """The guard that removes the key if its ``with`` statement is interrupted (``interruptions.guard_block``)."""
         self._unsettled: _Write | None = None
         self._lock = interruptible(threading.RLock())
         """Guards the fields. It is never held during a call."""
@@ -99,7 +106,7 @@ class Registration:
             raise
 
     def changing(self, value: str | bytes, timeout_s: float) -> Steps:
-        """Give the key another value, unless it is lost or its block is over."""
+        """Give the key another value, unless another program has overwritten it or its ``with`` block has ended."""
         write = None
         while not (self.is_lost or self.is_over or (write is not None and write.is_applied)):
             with self._lock:
@@ -124,7 +131,9 @@ class Registration:
             yield from self._settling(timeout_s)
 
     def removing(self) -> Steps:
-        """Delete the key if it is still this program's. ``is_removal_pending`` stays set if that is interrupted."""
+        """Delete the key if no other program has overwritten it. ``is_removal_pending`` stays set after an
+        interruption.
+        """
         with self._lock:
             self.is_over = self.is_removal_pending = True
         try:
@@ -161,7 +170,9 @@ class Registration:
             self.revision = 0
 
     def _begin_write(self, value: str | bytes, *, cas: int | None) -> _Write | None:
-        """Make a new unsettled write and return it, or return None if none may begin now."""
+        """Create a new pending write and return it. Return None if another is pending, or the key is lost or
+        removed.
+        """
         if self._unsettled is not None or self.is_over or self.is_lost:
             return None
         call = calls.put(self.key, value, cas=cas, ttl_s=self.ttl_s, id=self._new_id())
@@ -169,7 +180,7 @@ class Registration:
         return self._unsettled
 
     def _settling(self, timeout_s: float, *, is_release: bool = False) -> Steps:
-        """Send the unsettled write, if there is one. It stays unsettled for as long as its outcome is unknown."""
+        """Send the pending write, if there is one. It stays pending for as long as its outcome is unknown."""
         with self._lock:
             if (write := self._unsettled) is None:
                 return
@@ -196,7 +207,10 @@ class Registration:
                 yield from self._settling(timeout_s, is_release=is_release)
 
     def _reading_back(self, write: _Write, timeout_s: float) -> Steps:
-        """Settle a write that must not be sent again. It counts as applied if a new revision has its value."""
+        """Find out the outcome of a write that must not be sent again, by reading the key.
+
+        The write counts as applied if the key has a new revision with the write's value.
+        """
         found = yield calls.get(self.key, "linearizable"), timeout_s
         with self._lock:
             if found.val == write.value and found.revision != self.revision:
@@ -218,7 +232,7 @@ class Registration:
 
 
 class _KeyLease:
-    """An ephemeral key as ``renewals.Lease``. ``began_at`` is when its first write was sent."""
+    """Adapts an ephemeral key to the protocol ``renewals.Lease``. ``began_at`` is when its first write was sent."""
 
     def __init__(
         self, registration: Registration, began_at: float, on_lost: Callable[[], None] | None, late_run: Run
@@ -231,7 +245,10 @@ class _KeyLease:
         self._on_lost = on_lost
         self._is_failing = False
         self._due_at = began_at
-        """When the last request was due. The next one counts from then, since a slow answer uses up time to live."""
+        """When the last renewal was due.
+
+        The next renewal is timed from then, not from the answer, since a slow answer uses up time to live.
+        """
 
     def renewing(self) -> Steps:
         return self._registration.renewing()
@@ -266,7 +283,7 @@ def _loss(key: str) -> str:
 
 
 class _Block:
-    """What the blocking and the asynchronous context manager have in common."""
+    """The common base of the blocking and the asynchronous context manager for an ephemeral key."""
 
     def __init__(
         self, key: str, value: str | bytes, ttl: Duration, timeout_s: float, renewals: Renewals, access: Access | None
@@ -381,7 +398,9 @@ class Ephemeral(_Block):
             registration.guard = None
 
     def _abandon(self, registration: Registration) -> None:
-        """End a block whose ``with`` statement was interrupted. A thread removes the key."""
+        """End a block whose ``with`` statement was interrupted, for example by Ctrl-C. A background thread deletes the
+        key.
+        """
         if self._open.get(os.getpid()) is registration:
             self._end()
             registration.is_over = True

@@ -42,18 +42,24 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL_S: Final = 10.0
-"""How long one request waits for a lock. The waiter then asks again, and keeps its position in the queue. If a waiter
-is killed, its position stays reserved for this long, plus a few seconds.
+"""How long one request waits for a lock. The waiter then asks again, and keeps its position in the queue.
+
+If a waiter is killed, its position stays reserved for this long, plus a few seconds.
 """
 
 WAITING_TTL_S: Final = 10.0
-"""The longest time to live that a request for a lock asks for. The client renews for the full time once it has the
-lock. So a grant that nobody hears of blocks the others for this long at most: that of a waiter whose machine has died,
-or of a request that a node serves after its call has failed.
+"""The longest time to live that a request for a lock asks for. Once it has the lock, the client renews for the full
+time.
+
+So a grant that never reaches its client blocks other clients for this long at most. That happens if a waiter's machine
+has died, or if a node serves a request after its call has failed.
 """
 
 RELEASE_TIMEOUT_S: Final = 2.0
-"""The timeout for giving up a lock or a place in its queue (``releases``). If no node can be reached, both expire."""
+"""The timeout for releasing a lock or leaving its queue (see ``releases``).
+
+If no node can be reached, the lock or the position in the queue expires instead.
+"""
 
 RETRY_S: Final = 0.05
 """The pause after a renewal that has failed at all nodes."""
@@ -86,7 +92,10 @@ class _RenewedReply(msgspec.Struct, frozen=True):
 _parse_renewed: Final = parser(_RenewedReply)
 
 _NO_BATCHES: Final = frozenset({301, 403, 404, 405})
-"""How a node before 0.10 refuses a batch of renewals, or a proxy that passes on only the paths of single locks."""
+"""The statuses that show that a batch of lock renewals is not supported.
+
+They come from a node before version 0.10, or from a proxy that passes on only the paths of single locks.
+"""
 
 
 class _ReleaseReply(msgspec.Struct, frozen=True):
@@ -134,14 +143,19 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
 
 
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
-    """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
+    """Build the call that renews the lock. It has no idempotency id, so every copy that arrives may renew the lock
+    again.
+    """
     call = _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parse_grant)
     in_batch = {"name": arguments.text("name", name), "id": id, "ttl": float(ttl_s), "token": token}
     return msgspec.structs.replace(call, kind=Kind.RENEWAL, value=in_batch)
 
 
 def renew_several(renewals: list[Call[GrantReply]]) -> Call[list[GrantReply | DkvError]]:
-    """Make one call of several from ``renew``. Each result is ``MethodNotAllowed`` if they must be sent one by one."""
+    """Combine several calls from ``renew`` into one call.
+
+    If the node does not support that, every result is ``MethodNotAllowed``, and the renewals must be sent one by one.
+    """
 
     def parse(reply: Reply) -> list[GrantReply | DkvError]:
         grants = _parse_renewed(reply).renewed
@@ -160,9 +174,9 @@ def renew_several(renewals: list[Call[GrantReply]]) -> Call[list[GrantReply | Dk
 
 
 def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
-    """Release the lock, or leave its queue. The result says whether the lock was held.
+    """Build the call that releases the lock or leaves its queue. The result says whether the lock was held.
 
-    Without ``command_id``, a repetition finds the lock released already, and says no.
+    Without ``command_id``, a retry finds the lock already released, and so returns False.
     """
     parse = parser(_ReleaseReply)
     headers = {"Idempotency-Key": command_id} if command_id else None
@@ -244,7 +258,10 @@ class Tenure:
         new_id: Callable[[], str] = random_id,
         warn: Callable[[str], None] = log_warning,
     ) -> None:
-        """Simulations pass their own ``clock``. ``warn`` is told of each outage in a wait, and of a failed release."""
+        """Simulations pass their own ``clock``.
+
+        ``warn`` is called with a message for each outage during the wait for the lock, and for a failed release.
+        """
         self._warn = warn
         self.terms = terms
         self.now = clock or now
@@ -254,14 +271,20 @@ class Tenure:
         self.pid = os.getpid()
         self.label = f"{socket.gethostname()}:{self.pid}" if terms.label is None else terms.label
         self._began_at = self._ends_at = float("-inf")
-        """When the present time to live began and when it ends, at the earliest."""
+        """Lower bounds for the times at which the lock's current time to live began and will end."""
         self._ttl_s = terms.ttl_s
-        """The time to live for which the present grant was asked. It is short until the first renewal."""
+        """The time to live that was requested for the current grant. Until the first renewal it is at most
+        ``WAITING_TTL_S``.
+        """
         self._is_over = False
         self.was_taken_away = False
-        """Whether the release found that the lock had passed on before its time, as by an admin's ``unlock``."""
+        """Whether the release found that the lock had been taken away before it expired, as by an admin's
+        ``unlock``.
+        """
         self.is_release_pending = False
-        """Whether the cluster may have a grant or a place in the queue that ``giving_back`` has yet to end."""
+        """Whether the cluster may still have this client as the holder or a waiter, so that ``giving_back`` must be
+        run.
+        """
 
     @property
     def is_held(self) -> bool:
@@ -283,8 +306,9 @@ class Tenure:
     def taking(self, waits: Waits | None = None) -> Steps:
         """Acquire the lock, retrying through outages of the cluster.
 
-        After the timeout it raises ``Locked``, or the reason why no node has answered. On any failure it leaves the
-        lock's queue. Only ``ClientClosed`` is raised at once, and leaves ``giving_back`` to the caller.
+        After the timeout it raises ``Locked``, or an error that says why no node has answered. On a failure it first
+        leaves the lock's queue. The exception is ``ClientClosed``, which is raised at once, so that the caller must run
+        ``giving_back``.
         """
         waiting = Waiting(waits or Waits(), self.terms.timeout_s, self.now)
         self.is_release_pending = True
@@ -334,7 +358,9 @@ class Tenure:
         return self._ends_at - self.now() >= self._ttl_s * 2 / 3
 
     def renewing(self, waiting: Waiting | None = None) -> Steps:
-        """Renew the lock once. ``waiting`` is given if that is the last step of a wait."""
+        """Renew the lock once. ``waiting`` is given if this is the first renewal, which completes the wait for the
+        lock.
+        """
         asked_at = self.now()
         call = renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
         timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)
@@ -409,7 +435,7 @@ def new_renewals(open_runner: Callable[[], Runner]) -> Renewals:
 
 
 class LockLease:
-    """A held lock as ``renewals.Lease``."""
+    """Adapts a held lock to the protocol ``renewals.Lease``, so that it is renewed in the background."""
 
     key: str | None = None
 

@@ -1,4 +1,4 @@
-"""Lets the threads that renew locks and ephemeral keys use the event loop in which those were entered."""
+"""Lets the background renewal threads run calls and callbacks in the event loop of a lock or ephemeral key."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from dkv.errors import UnknownOutcome
 
 @dataclass(frozen=True, slots=True)
 class LoopCalls:
-    """A ``renewals.Run`` that carries each call out in ``loop``, by the asynchronous ``run``."""
+    """A blocking callable (``renewals.Run``) that runs each call in the event loop ``loop``, using the coroutine
+    ``run``.
+    """
 
     loop: asyncio.AbstractEventLoop
     run: Callable[[Call[Any], float], Awaitable[Any]]
@@ -48,7 +50,9 @@ class LoopCalls:
             raise UnknownOutcome("The event loop did not complete the renewal in time.") from None
 
     def callback(self, on_lost: OnLost | None) -> Callable[[], None]:
-        """Return a function for any thread, which runs ``on_lost`` in the loop, with the caller's context variables."""
+        """Return a function that any thread may call to run ``on_lost`` in the loop, with the current context
+        variables.
+        """
         context = copy_context()
 
         def tell() -> None:
@@ -60,7 +64,7 @@ class LoopCalls:
 
 
 _running: set[asyncio.Future[Any]] = set()
-"""The tasks of ``on_lost``. An event loop alone does not keep a task from being collected."""
+"""Keeps the tasks that run ``on_lost`` callbacks alive. The event loop holds only weak references to tasks."""
 
 
 def _start(on_lost: OnLost) -> None:

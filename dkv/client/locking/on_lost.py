@@ -1,4 +1,4 @@
-"""Checks a program's ``on_lost``, so that one which could never run is refused before anything is taken."""
+"""Validates an ``on_lost`` callback, so that one which could never run is refused before a lock or key is acquired."""
 
 from __future__ import annotations
 

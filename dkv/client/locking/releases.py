@@ -1,9 +1,10 @@
 """Paces the calls that release locks and delete ephemeral keys, which come in thousands when a program shuts down.
 
-A release has a short timeout, so that a block is soon left if the cluster is unreachable. A burst takes longer than
-that even at a healthy cluster. So only a few releases are sent at once, and the others wait in order.
+A release has a short timeout, so that a ``with`` block ends soon if the cluster is unreachable. A burst of releases
+takes longer than that timeout, even in a healthy cluster. So only a few releases are sent at once, and the others wait
+in order.
 
-Invariant: a release fails for lack of time only if no release in its queue has succeeded for its whole timeout.
+Invariant: a release times out only if no release in its queue has succeeded during its whole timeout.
 """
 
 from __future__ import annotations
@@ -25,13 +26,21 @@ from dkv.errors import DkvError, Outcome, Timeout
 T = TypeVar("T")
 
 IN_FLIGHT_MAX: Final = 128
-"""Each release of a lock needs a connection. This many share a commit, and are an eighth of what a node accepts."""
+"""The maximum number of releases in flight, each of which needs a connection if it is for a lock.
+
+This many can share one commit, and they are an eighth of the requests that a node accepts at once.
+"""
 
 ATTEMPTS_MAX: Final = 4
-"""How often a release is sent while others succeed. Without a limit, a busy client could retry one for ever."""
+"""The maximum number of attempts of one release.
+
+The success of other releases extends its timeout, so without a limit a busy client could retry it for ever.
+"""
 
 RETRY_S_MIN: Final = 0.25
-"""A release is sent again only if it has gained this much time since its last attempt began."""
+"""A release is retried only if the success of other releases has extended its deadline by this much since its last
+attempt.
+"""
 
 
 class Release:
@@ -56,7 +65,9 @@ class ReleaseQueue:
         self._lock = interruptible(threading.RLock())
         self._waiting: deque[Release] = deque()
         self._in_flight: WeakSet[Release] = WeakSet()
-        """Weak, so that a release whose ``leave`` was interrupted does not keep its place for good."""
+        """The releases in flight. The set is weak, so a release whose ``leave`` was interrupted does not stay counted
+        for ever.
+        """
         self._succeeded_at = -math.inf
 
     def enter(self, release: Release) -> None:
@@ -85,7 +96,7 @@ class ReleaseQueue:
         release.began_at = self.clock()
 
     def left_s(self, release: Release) -> float:
-        """The time that the release has left. Raises its last error, or ``Timeout``, if it has none."""
+        """Return the time that the release has left. If no time is left, raise its last error, or else ``Timeout``."""
         left_s = self._deadline(release) - self.clock()
         if left_s >= LEAST_S:
             return left_s
@@ -107,7 +118,9 @@ class ReleaseQueue:
         self._succeeded_at = self.clock()
 
     def note_error(self, release: Release, error: DkvError) -> None:
-        """Return if the release is to be sent again, and otherwise raise the error with which it ends."""
+        """Handle the error of a release's attempt: return if the release is to be retried, and otherwise raise its
+        final error.
+        """
         if error.is_final:  # The cluster has applied the call, as when another program has written the key.
             self.note_success()
             raise error
@@ -119,7 +132,7 @@ class ReleaseQueue:
 
 
 def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
-    """Wait for a place in the queue, and call the blocking ``attempt`` with a timeout. It may be called again."""
+    """Wait for admission by the queue, and call the blocking ``attempt`` with a timeout. Retries call it again."""
     release = Release(queue.clock(), timeout_s)
     admitted = threading.Lock()  # An ``Event`` can deadlock in a signal handler.
     admitted.acquire()

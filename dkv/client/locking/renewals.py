@@ -1,15 +1,17 @@
 """Renews all locks and ephemeral keys of one client, with threads and connections that do not grow with their number.
 
-One thread finds what is due, and puts it into a queue. Each queue has its own workers, so that nothing which blocks
-delays another renewal: one queue for each Raft group's keys, one for the locks, and one for the programs' ``on_lost``.
-The locks, and each group's keys, are renewed in batches. The asyncio client uses these threads too, because a task
-would be late whenever another one blocks the event loop. No thread runs while there is nothing to renew.
+One scheduler thread finds the renewals that are due, and puts them into queues. There is one queue for each Raft
+group's keys, one for the locks, and one for the ``on_lost`` callbacks. Each queue has its own worker threads, so that
+blocked work in one queue delays no other. The locks, and each group's keys, are renewed in batches. The asyncio client
+uses these threads too, because a task would be late whenever another task blocks the event loop. No thread runs while
+there is nothing to renew.
 
 A worker *hangs* if its work takes far longer than usual, as when a load balancer has passed its request to a frozen
 node. Its queue then gets another worker, so that no renewal waits behind it.
 
-A renewal that is *late* is sent a second time, by other workers: its connection may be dead, or a node in a storm of
-connections slow to accept a new one. The asyncio client sends that copy by the connections of the lease's event loop.
+A renewal that is *late* is sent a second time, by other workers. Its connection may be dead, or a node that is flooded
+with connections may be slow to accept a new one. The asyncio client sends that second request over the connections of
+the event loop that holds the lock or key.
 """
 
 from __future__ import annotations
@@ -35,18 +37,22 @@ learns within this time that its lock has expired.
 
 REST_S_PER_LEASE: Final = 2e-5
 REST_S_MAX: Final = 0.02
-"""Each round of the scheduler looks at all leases, so with many it rests between rounds and takes several at once."""
+"""The scheduler's pause between two rounds grows with the number of leases, up to ``REST_S_MAX``.
+
+Each round looks at all leases, so with many leases it is cheaper to pause and handle several due renewals at once.
+"""
 
 WORKERS_MAX: Final = 8
-"""The most threads of one queue of renewals. Each needs connections, and the TLS handshakes of dozens would make all
-renewals late.
+"""The maximum number of threads for one queue of renewals.
+
+Each thread needs connections, and the TLS handshakes of dozens of threads would make all renewals late.
 """
 
 
 class _Crew(NamedTuple):
-    """How many workers a queue gets: ``usual`` ones, and one more for each that hangs, up to ``most``.
+    """The number of worker threads for a queue: normally ``usual``, plus one for each hung worker, up to ``most``.
 
-    A worker takes all leases of the queue at once if ``is_batched``, and else one.
+    If ``is_batched``, a worker takes all waiting leases of the queue at once. Otherwise it takes one at a time.
     """
 
     usual: int
@@ -56,36 +62,43 @@ class _Crew(NamedTuple):
 
 
 KEY_CREW: Final = _Crew(1, WORKERS_MAX, 0.25, is_batched=True)
-"""A full batch of keys, which may have their values, takes up to a tenth of a second."""
+"""The workers that renew ephemeral keys. A worker counts as hung after 0.25 s.
+
+A full batch of keys, which may include their values, takes up to a tenth of a second.
+"""
 
 LOCK_CREW: Final = _Crew(1, WORKERS_MAX, 0.05, is_batched=True)
 
 SINGLE_LOCK_CREW: Final = _Crew(WORKERS_MAX, WORKERS_MAX, math.inf, is_batched=False)
 SINGLE_LOCKS_S: Final = 60.0
-"""Nodes before 0.10 refuse a batch of locks. Locks are then renewed one by one for this long, up to 1,600 a second
-with commits of 5 ms.
+"""How long locks are renewed one by one after a node has refused a batch of renewals, as nodes before 0.10 do.
+
+With commits of 5 ms, that allows up to 1,600 renewals a second.
 """
 
 LOSS_CREW: Final = _Crew(WORKERS_MAX, 32, 0.05, is_batched=False)
-"""For ``on_lost``, which is rare unless the whole cluster is away."""
+"""The workers that call ``on_lost`` callbacks. Such calls are rare unless the whole cluster is unreachable."""
 
 EARLY_SHARE: Final = 1 / 6
-"""A lock joins another lock's batch if it is due within this part of its time to live. So locks fall into step, and any
-number of them take two batches in a third of their time to live.
+"""A lock is renewed early, in another lock's batch, if it is due within this fraction of its time to live.
+
+So the renewals become synchronized, and any number of locks needs only two batches per third of their time to live.
 """
 
 LATE_SHARE: Final = 1 / 6
 LATE_S_MIN: Final = 0.25
-"""A renewal is late after this part of the time to live, when half of that is left. Further copies follow at the same
-interval. ``LATE_S_MIN`` keeps a short stall from doubling the renewals of short leases.
+"""When an unanswered renewal counts as late and is sent again, as a fraction of the time to live.
+
+At that point, half of the time to live is left. Further copies follow at the same interval. The minimum ``LATE_S_MIN``
+keeps a short stall from doubling the renewals of short leases.
 """
 
 BATCH_COMMANDS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
-"""Both are within a node's limits for a batch."""
+"""The limits for the number and the total size of the renewals in one batch. Both are within a node's limits."""
 
 _OF_ONE_COMMAND: Final = (BadRequest, Forbidden, NoSpace, TooLarge)
-"""The errors by which one command can make a node refuse its whole batch."""
+"""The errors with which a node refuses a whole batch because of a single command in it."""
 
 Run = Callable[[Call[Any], float], Any]
 """Carries out a call with a timeout in seconds, and blocks until it has ended."""
@@ -106,12 +119,14 @@ class Lease(Protocol):
     name: str
     ttl_s: float
     late_run: Run
-    """Sends the copy of a late renewal. Leases share a batch if theirs are equal."""
+    """The function that resends a late renewal. Late leases are renewed in one batch if their ``late_run`` is equal."""
 
     def renewing(self) -> Steps: ...
 
     def together(self, asked: list[Call[Any]]) -> Call[Any]:
-        """Return one call for those of several leases of this kind. Its result has a result or an error for each."""
+        """Combine the calls of several leases of this kind into one call. Its result has a result or an error
+        for each.
+        """
         ...
 
     def next_at(self, now: float, error: DkvError | None) -> float:
@@ -126,7 +141,7 @@ class Lease(Protocol):
 
 
 class _Queue:
-    """Leases that wait for ``work``."""
+    """A queue of leases. Worker threads take them from the queue and call ``work`` on them."""
 
     def __init__(self, work: Callable[[list[Lease]], None], crew: _Crew) -> None:
         self.work = work
@@ -145,7 +160,11 @@ class _Queue:
 
 
 class Renewals:
-    """The leases of one client. ``open_runner`` is called for the first lease, and its runner closed after the last."""
+    """Renews one client's locks and ephemeral keys (*leases*) in background threads.
+
+    ``open_runner`` is called when the first lease is added. The runner that it returns is closed when the last lease is
+    gone.
+    """
 
     def __init__(self, open_runner: Callable[[], Runner], clock: Callable[[], float]) -> None:
         self._open_runner = open_runner
@@ -157,15 +176,21 @@ class Renewals:
     def _reset(self) -> None:
         self._lock = interruptible(threading.RLock())
         self._alarm = threading.Lock()
-        """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
+        """A lock that is released to wake the scheduler thread. An ``Event`` could deadlock if set from a signal
+        handler.
+        """
         self._wake_at = math.inf
         self._runner: Runner | None = None
         self._due: dict[Lease, float] = {}
         self._renewing: set[Lease] = set()
         self._late_at: dict[Lease, float] = {}
-        """When to send a copy of each renewal that has not succeeded yet; never while a copy is under way."""
+        """For each renewal that has not succeeded yet, when to resend it. The time is infinite while a resend is in
+        flight.
+        """
         self._refused: set[Lease] = set()
-        """The leases that a node has refused. They have their own queues, lest they split the others' batches."""
+        """The leases whose renewal a node has refused. They have separate queues, so that they do not break others'
+        batches.
+        """
         self._queues: dict[Hashable, _Queue] = {}
         self._single_locks_until = -math.inf
         self._pid = os.getpid()
@@ -314,7 +339,9 @@ class Renewals:
                 self._renewing.discard(lease)
 
     def _renew_late(self, leases: list[Lease]) -> None:
-        """Send copies of renewals. Their errors are ignored, since the first renewal meets and judges them too."""
+        """Resend late renewals. Errors are ignored here, since the original renewal gets the same errors and handles
+        them.
+        """
         leases = [lease for lease in leases if lease in self._late_at]
         for lease, _ in renew_together(leases, leases[0].late_run) if leases else ():
             with self._lock:
@@ -323,7 +350,7 @@ class Renewals:
 
 
 def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:
-    """Renew leases of one kind in step, in batches. Yields each lease when it is done, with its error."""
+    """Renew leases of one kind together, in batches. Yield each lease when it is done, with its error or None."""
     # Rights go by prefix, so in the order of names a batch with forbidden ones is split only a few times.
     steps = {lease: lease.renewing() for lease in sorted(leases, key=lambda lease: lease.name)}
     results: dict[Lease, Any] = dict.fromkeys(steps)
@@ -345,9 +372,10 @@ def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvEr
 
 
 def _results_of(kind: Lease, asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
-    """Return the result or the error of each call.
+    """Run the calls in batches, and return the result or the error of each.
 
-    A batch is halved if it is too large, has a read or several access tokens, or is refused for one command.
+    A batch is split in half if it is too large, contains a read, needs several access tokens, or is refused because of
+    one command.
     """
     results: list[Any] = [None] * len(asked)
     spans = deque([(0, len(asked))] if asked else [])

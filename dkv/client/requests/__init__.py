@@ -1,1 +1,1 @@
-"""What a client asks and how it reads the answer: arguments, calls, replies. Nothing here does I/O."""
+"""Validates a client's arguments, builds its requests, and parses the replies. Nothing here does I/O."""

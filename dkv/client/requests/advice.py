@@ -1,4 +1,6 @@
-"""Rewrites the advice in an error for a Python program. Nodes write theirs for callers of HTTP, and for ``dkv``."""
+"""Rewrites the advice in an error message for Python callers. Nodes word it for HTTP callers and the command
+``dkv``.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +18,10 @@ _IN_PYTHON: Final = {
     r"write https://, or give dkv": "write https://, or give a Python client ca=, or dkv",
     r"see --tls-ca, and that": "see --tls-ca or a Python client's ca=, and that",
 }
-"""Patterns of advice, and what replaces each. ``dkv`` prints these messages too, so its flags stay in them.
-Released clients have these patterns, so nodes must keep this wording.
+"""Maps patterns of advice in nodes' error messages to the wording for Python callers.
+
+The command ``dkv`` prints these messages too, so the replacements still name its flags. Released clients contain these
+patterns, so nodes must not change the wording that they match.
 """
 
 

@@ -1,7 +1,9 @@
 """Validates the arguments of calls before anything is sent. Pure.
 
 Without these checks, JSON would silently carry something else: ``bytes`` as base64, or ``nan`` as "no time to live".
-Type checks name the usual type before a protocol that includes it, because checking a protocol takes microseconds.
+
+The ``isinstance`` checks list the usual concrete type before a protocol that includes it, because checking a protocol
+takes microseconds.
 """
 
 from __future__ import annotations
@@ -22,10 +24,10 @@ Duration = float | timedelta
 """A timeout or a time to live. A number means seconds."""
 
 ReadLevel = Literal["linearizable", "weak", "none", "strong"] | Level
-"""The consistency level of a read, spelt out so that a type checker finds a slip."""
+"""The consistency level of a read. The names are listed as literals, so that a type checker catches a typo."""
 
 Until = Literal["exists", "gone", "changed"]
-"""What a wait for a key waits for."""
+"""The condition that ends a wait for a key."""
 
 TIMEOUT_S_MAX = 10**9
 """The longest timeout, about thirty years, which some programs pass to mean "never give up". Somewhat larger values
@@ -120,7 +122,7 @@ def credentials(token: object) -> dict[str, str]:
 
 
 def counter(name: str, value: object) -> int | str:
-    """Validate an amount or a bound of an increment. The node checks one that is given as text."""
+    """Validate the amount or a bound of an increment. A value given as text is passed on, and the node validates it."""
     if isinstance(value, str):
         return value
     if isinstance(value, (int, SupportsIndex)) and not isinstance(value, bool) and -(2**63) <= int(value) < 2**63:

@@ -50,7 +50,10 @@ Command = dict[str, Any]
 
 
 class Kind(StrEnum):
-    """Calls of one kind meet the same limits at a node, so the refusal of one may concern the others (``refusals``)."""
+    """The kind of a call. Calls of one kind are subject to the same limits at a node.
+
+    So if a node refuses one call, it may refuse the other calls of that kind too (see ``refusals``).
+    """
 
     READ = "a get that any node serves"
     LEADER_READ = "a get that only the leader serves"
@@ -71,7 +74,7 @@ class Kind(StrEnum):
 _READ = Kind.READ
 _LEADER_READ = Kind.LEADER_READ
 _WRITE = Kind.WRITE
-"""The kinds of the frequent calls. Python 3.11 is slow to look up a member of an enum."""
+"""Module-level aliases for the most frequent kinds of calls, because Python 3.11 looks up enum members slowly."""
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
@@ -110,28 +113,36 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     wait_s: float = 0.0
     """How long the node may hold the request while it waits for a lock or a key."""
     waits: Waits | None = None
-    """If the call is part of a wait, the open waits of its client. The call ends when those are closed."""
+    """The client's ``Waits``, if this call is part of a wait for a key or a lock. Closing them ends the call."""
     kind: Kind = Kind.OTHER
     token: str | None = None
-    """The only access token under which it may be sent. A caller that repeats a write by itself must set this, since an
-    idempotency id counts only under one token's name.
+    """If set, the only access token with which the call may be sent.
+
+    A caller that retries a write by itself must set this, since an idempotency id is valid only under one token's name.
     """
     backoff_s_max: float = math.inf
-    """For how long after its first pause the call may pause again. So a long timeout can allow for a slow transfer,
-    and yet the call ends soon if the cluster only refuses it.
+    """For how long after its first backoff the call may keep backing off and retrying.
+
+    So a call can have a long timeout for a slow transfer, and still end soon if the cluster keeps refusing it.
     """
     hedge_s: float = math.inf
     """Behind a load balancer, the call is sent again after this time without an answer (``kernel.hedging``)."""
     follower_may_serve: bool = False
     """It is sent to the leader, but a follower may serve it too. So its reply does not show who leads."""
     starts_lease: bool = False
-    """It asks for a lock or sets an ephemeral key, so the client will need the cluster for long (``kernel.probes``)."""
+    """Whether the call asks for a lock or sets an ephemeral key.
+
+    The client will then need the cluster for a long time, so it fetches the list of members early (``kernel.probes``).
+    """
     is_release: bool = False
-    """It releases a lock or removes an ephemeral key, and waits in the queue for those (``locking.releases``)."""
+    """Whether the call releases a lock or deletes an ephemeral key. Such calls are queued by ``locking.releases``."""
 
 
 NewCredentials = Callable[[Mapping[str, str]], Mapping[str, str] | None]
-"""Is given the headers of a request whose access token was refused. Returns those of a newer token, if there is one."""
+"""A callback that gets the headers of a request whose access token was refused.
+
+It returns the headers for a newer token, or None if there is none.
+"""
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
 """A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
@@ -187,20 +198,25 @@ def put(
 
 
 def single(command: Command, id: str) -> Call[Answer]:
-    """Run one write, given as in a batch."""
+    """Build the call for one write, given as a command object like those in a batch."""
     sent = _slim({**arguments.command(command), "id": id})
     return _mutation(sent, bool(id), f=sent["cmd"], key=sent["key"], value=sent)
 
 
 def wait(key: str, condition: Mapping[str, str | int], wait_s: float) -> Call[Answer]:
-    """Wait for a key, for ``wait_s``. ``condition`` has the route's ``until`` and ``revision``."""
+    """Build the call that waits up to ``wait_s`` for a key. ``condition`` has the query parameters ``until`` and
+    ``revision``.
+    """
     json_body(arguments.text("key", key))  # Refuses a lone surrogate.
     path = f"/v1/wait/{quote(key, safe='')}?{urlencode({**condition, 'timeout': f'{wait_s:.3f}'})}"
     return Call(Request("GET", path), parse_answer, wait_s=float(wait_s), kind=Kind.KEY_WAIT)
 
 
 def renew(key: str, ttl_s: Duration, *, cas: int | None, id: str) -> Call[Answer]:
-    """Give a key a new time to live. A missing key gives ``ABSENT``. Histories leave this call out."""
+    """Build the call that gives a key a new time to live. A missing key gives ``ABSENT``.
+
+    The call is not recorded in histories for linearizability checks.
+    """
     key = arguments.text("key", key)
     cas = None if cas is None else arguments.revision("cas", cas)
     command = _slim({"cmd": "renew", "key": key, "ttl": arguments.ttl("ttl", ttl_s), "cas": cas, "id": id})
@@ -266,7 +282,7 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
 
 
 def together(writes: Sequence[Call[Answer]]) -> Call[list[Answer | DkvError]]:
-    """Build a non-atomic batch of single writes, each of which may be sent twice."""
+    """Combine single writes into one non-atomic batch. Each of the writes must be safe to send twice."""
     body = b"[%s]" % b",".join([each.request.body for each in writes])
     return Call(
         replace(writes[0].request, path=SPLIT_PATH, body=body),
@@ -325,9 +341,10 @@ def txn(
     otherwise: Sequence[Mapping[str, Any]] | None,
     id: str,
 ) -> Call[tuple[bool, list[Answer]]]:
-    """Run a transaction. The result is whether ``then`` ran, and the answers of the branch that ran.
+    """Build the call for a transaction. The result is whether ``then`` ran, and the answers of the branch that ran.
 
-    If neither branch writes, it is a read. It then gets no id, with which a node would put it into the log.
+    If neither branch writes, the call is a read. It then gets no idempotency id, because an id would make the node put
+    it into the log.
     """
     sent = {
         "compare": [_slim(arguments.command(each)) for each in compares],

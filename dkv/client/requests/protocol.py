@@ -66,7 +66,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Garbage(ValueError):
-    """A reply of status 2xx whose body is not what the call promises."""
+    """The error for a reply with a 2xx status whose body does not have the expected form."""
 
 
 Value = str | Any
@@ -257,9 +257,10 @@ def parse_refusal(reply: Reply) -> Refusal:
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
-    """Return the retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes "The reply is …".
+    """Return a retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes the message "The reply is …".
 
-    The error's cause is ``Garbage``, unless the reply may be a proxy's page about an outage.
+    The error's ``__cause__`` is ``Garbage``, unless the status suggests that the reply is a proxy's error page about an
+    outage.
     """
     error = InternalError(f"The reply (status {reply.status}) is {why}: is this the address of a dkv node?")
     if reply.status not in _OF_AN_OUTAGE:

@@ -64,7 +64,7 @@ class Routes:
         return self._groups[slot] if self._groups else 0
 
     def heard(self, node: str, version: str) -> None:
-        """Record the table's ``version`` from a reply's ``X-DKV-Shards``. If it is newer, plan a fetch from
+        """Record the routing table's ``version`` from a reply's ``X-DKV-Shards``. If it is newer, plan a fetch from
         ``node``.
         """
         if version.isascii() and version.isdigit() and len(version) < 20:
@@ -73,15 +73,17 @@ class Routes:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
-        """Record that ``node`` did not serve the slot, so that the table is fetched again even if its version is
-        equal.
+        """Record that ``node`` did not serve the slot. The routing table is then fetched again, even if its version is
+        unchanged.
         """
         self._is_stale = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]
 
     def take_source(self, now: float) -> str | None:
-        """Return the node to fetch a new table from, if that is due. Only one caller gets it."""
+        """Return the node from which to fetch a new routing table, or None if no fetch is due. Only one caller gets the
+        node.
+        """
         if self._source is None or now < self._asked_at + RENEW_S:
             return None
         source = self._source

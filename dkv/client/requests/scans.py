@@ -31,7 +31,7 @@ PAGE_KEYS_MAX = 1000
 """The most keys that a node returns at once."""
 
 CLOSING_S = 1.0
-"""The timeout for telling a node that a snapshot scan has ended. Otherwise the node drops the snapshot after a
+"""The timeout for telling a node that a snapshot scan has ended. If that fails, the node drops the snapshot after a
 minute.
 """
 
@@ -55,7 +55,9 @@ class Page(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One key of a scan. Pass ``revision`` as ``cas``. ``ttl`` is the seconds left, or None if it never expires."""
+    """One key of a scan. ``revision`` can be passed as ``cas``. ``ttl`` is the seconds left, or None if it never
+    expires.
+    """
 
     key: str
     value: str | bytes
@@ -71,7 +73,7 @@ class Item:
 
 
 def key_of(found: _Found) -> str:
-    """Decode an item of a page of keys alone."""
+    """Return the key of a page's item. Used for scans that ask only for keys."""
     return found.key
 
 
@@ -195,7 +197,10 @@ class Paging(Generic[T]):
         return Call(request, parse, at_leader=level in LEADER_LEVELS, kind=kind)
 
     def take(self, done: Done[Page]) -> list[T]:
-        """Advance past a received page, and return its items. After an interruption this may be repeated."""
+        """Advance the scan past a received page, and return the page's items.
+
+        If the call is interrupted, as by Ctrl-C, it is safe to call it again with the same page.
+        """
         page = done.value
         self.token = page.token
         self.has_more = page.next is not None
@@ -213,10 +218,10 @@ class Paging(Generic[T]):
 
 
 class OpenScans:
-    """One client's snapshot scans.
+    """Tracks one client's snapshot scans.
 
-    A node has room for few snapshots. So the client closes the scans that a program has left unfinished, before the
-    next snapshot scan and when the client is closed.
+    A node keeps only a few snapshots. So the client closes the scans that a program has left unfinished. It does so
+    before it starts the next snapshot scan, and when it is closed.
     """
 
     def __init__(self) -> None:
@@ -250,7 +255,7 @@ class Scan(Iterator[T]):
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
         self._fetched: dict[Iterator[T], Done[Page]] = {}
-        """The page that follows ``_items``, until its own items have taken their place."""
+        """Holds the fetched page that follows ``_items``, until that page's items have replaced ``_items``."""
 
     @property
     def token(self) -> str | None:

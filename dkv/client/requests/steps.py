@@ -1,4 +1,4 @@
-"""The steps that a call's state machine (``core.Operation``) asks its client to take, and the outcomes it is told."""
+"""The steps that a call's state machine (``core.Operation``) asks its client to take, and the outcomes it receives."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ CONNECT_TIMEOUT_S = 1.0
 """The timeout for connecting: a host that is switched off must not use up the time that the others need."""
 
 REPLY_S = 0.3
-"""The time that a poll needs beyond its wait, for the node's last read and the way back."""
+"""The time that a long poll needs in addition to its wait, for the node's final read and the reply's way back."""
 
 LATE_POLL_SHARE = 0.6
-"""The part of its remaining time that a poll gives the node if it has less than that."""
+"""If a long poll lacks the time for its full wait and reply, the node gets this fraction of the remaining time."""
 
 TIMED_OUT = "timed out"
 """The ``reason`` of a request whose time is over."""
@@ -40,9 +40,9 @@ class Failure(StrEnum):
 class Failed(msgspec.Struct, frozen=True):
     """A request that ended without a reply. ``reason`` is the transport's message.
 
-    ``is_local`` means that this client or its process reached a limit, so the node is not at fault.
-    ``is_refused`` means that the address's host has answered that nothing listens there.
-    ``lacks_tls`` means that the handshake has failed, and not for the other side's certificate.
+    ``is_local`` means that this client or its process reached a limit, so the node is not at fault. ``is_refused``
+    means that the host refused the connection. ``lacks_tls`` means that the TLS handshake failed for a reason other
+    than the other side's certificate.
     """
 
     failure: Failure
@@ -67,21 +67,30 @@ class Send(msgspec.Struct, frozen=True):
     wake_s: float = math.inf
     """If no request has ended after this many seconds, call ``Operation.wake``. The request stays open."""
     connection_age_s_max: float = math.inf
-    """Use no connection older than this. Behind a load balancer, it may lead to the node that has just failed."""
+    """The maximum age of a connection that this request may reuse.
+
+    Behind a load balancer, an older connection may lead to the node that has just failed.
+    """
     is_long: bool = False
-    """The request waits for a lock or a key. Its connection is paced (``pacing``), and counts towards no limit."""
+    """Whether the request waits for a lock or a key.
+
+    Connections for such requests are opened at a limited rate (``pacing``), and count towards no connection limit.
+    """
     cluster: str = ""
     """If given, send the request only on a connection whose node has named this cluster (``foreign_nodes``)."""
     wait_s: float = 0.0
     """How long the request asks the node to wait."""
     takes_kept_connection: bool = True
-    """False for a probe that ends its connection. Probes come when a node is slow, and so is a dial to that node."""
+    """Whether the request may reuse an idle connection. False for a probe, which closes its connection afterwards.
+
+    Probes are sent when a node is slow, and replacing the closed connection to that node would be slow too.
+    """
 
     def request_within(self, left_s: float) -> Request:
         """Return the request to write when ``left_s`` of the timeout is left.
 
-        A poll that is a retry, or has waited for its connection, may lack the time for its whole wait. The node must
-        then answer sooner, or it would seem silent.
+        A long poll that is a retry, or has waited for its connection, may lack the time for its whole wait. It then
+        gets a shorter ``X-DKV-Timeout``, so that the node answers in time and is not taken for unresponsive.
         """
         if not self.wait_s or left_s >= self.wait_s + REPLY_S:
             return self.request

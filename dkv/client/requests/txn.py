@@ -87,9 +87,9 @@ class Txn(Generic[R]):
         created: int | None = None,
         exists: bool | None = None,
     ) -> Txn[R]:
-        """Add a condition that compares the key's value, revision, ``created`` or existence with the one given.
+        """Add a condition that compares the key's value, revision, ``created`` or existence with the given argument.
 
-        ``op`` is one of ``= != < >``, with the key's side on the left. An absent key has revision 0.
+        ``op`` is one of ``= != < >``. The key's current state is the left operand. An absent key has revision 0.
         """
         given = {"val": value, "revision": revision, "created": created, "exists": exists}
         named = {name: each for name, each in given.items() if each is not None}

@@ -1,1 +1,1 @@
-"""Connections to nodes: names, dialling, TLS, HTTP/1.1 and the pools."""
+"""Connections to nodes: name resolution, connecting, TLS, HTTP/1.1 and the connection pools."""

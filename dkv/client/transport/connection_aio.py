@@ -3,8 +3,8 @@
 ``pool_aio`` creates the connections. An *exchange* is a request together with its outcome. Each has its own deadline,
 and can time out without ending the others. Replies come in the order of the requests.
 
-Invariant: ``NOT_SENT`` is reported only for a request that was never written, or that was pipelined after one whose
-reply said ``Connection: close``, in which case the node has not served it.
+Invariant: ``NOT_SENT`` is reported in only two cases. Either the request was never written, or it was pipelined behind
+a request whose reply said ``Connection: close``, so that the node has not served it.
 """
 
 from __future__ import annotations
@@ -24,13 +24,22 @@ from dkv.runtime.certificates import explain
 _NEVER: Final = float("inf")
 
 FLUSH_S: Final = 0.002
-"""uvloop writes at the end of a pass of the loop. A timer of this length fires after that."""
+"""The delay before a half-close, so that the request is written first.
+
+uvloop writes at the end of a pass of the event loop, and a timer of this length fires after that.
+"""
 
 REQUESTS_PER_WRITE: Final = 16
-"""So many pipelined requests leave before the pass of the loop ends, so the node works while the next are made."""
+"""Pipelined requests are written in groups of this size, without waiting for the end of the event loop's pass.
+
+So the node already works on them while the client builds the next ones.
+"""
 
 CLOSED_AFTER_PING: Final = Failed(Failure.NOT_SENT, "the server hung up")
-"""The outcome behind a proxy that takes one request on each connection. The ping has named the right cluster."""
+"""The outcome of a request whose connection was closed after the preceding ping had confirmed the right cluster.
+
+That happens behind a proxy that accepts only one request on each connection.
+"""
 
 
 def wake(waiter: asyncio.Future[None]) -> None:
@@ -46,7 +55,9 @@ class Exchange:
         self.deadline = deadline
         self.data = b""
         self.is_over = False
-        """Whether it has an outcome or was abandoned. Abandoning an exchange does not disturb the others."""
+        """Whether the exchange has an outcome or was abandoned. Abandoning it does not affect others on its
+        connection.
+        """
         self.outcome: Reply | Failed | None = None
         self.waiter: asyncio.Future[None] | None = None
         self.connection: Connection | None = None
@@ -55,7 +66,10 @@ class Exchange:
         self.is_half_closed = False
 
     def half_close(self) -> None:
-        """Close the sending side once the request is out, and still read the reply. Only for a long request."""
+        """Close the connection's sending side once the request is written, and keep reading the reply.
+
+        This is only for a request that waits for a lock or a key.
+        """
         self.is_half_closed = True
         if self.connection is not None and not self.is_over:
             self.connection.half_close_if_asked()
@@ -172,7 +186,10 @@ class Connection(asyncio.Protocol):
             self.half_close_if_asked()
 
     def half_close_if_asked(self) -> None:
-        """See ``Exchange.half_close``. It uses the socket, because asyncio's TLS has no ``write_eof``."""
+        """Half-close the connection if its oldest request has asked for that (``Exchange.half_close``).
+
+        The socket is shut down directly, because asyncio's TLS transport has no ``write_eof``.
+        """
         if self._sent and self._sent[0].is_half_closed and self._transport is not None:
             self.is_open = False
             self._loop.call_later(FLUSH_S, self._shut_down)

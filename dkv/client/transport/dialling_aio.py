@@ -17,7 +17,9 @@ NEXT_ADDRESS_S = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Dialler:
-    """How to connect: with which TLS, if any, and from which sockets."""
+    """Opens connections in an event loop, with a given TLS context, if any, and a given function that makes the
+    sockets.
+    """
 
     tls: ssl.SSLContext | None
     make_socket: SocketFactoryType

@@ -23,7 +23,10 @@ _USUAL_NAMES: Final = {
         invitations.HEADER,
     )
 }
-"""The headers of every reply. Looking a name up is cheaper than making and hashing two strings."""
+"""Maps the raw names of the headers that every reply has to their lower-case strings.
+
+Looking a name up is cheaper than decoding it, converting it to lower case and hashing the result.
+"""
 
 
 class Target:
@@ -56,7 +59,7 @@ def encoded(target: Target, request: Request, more: str = "") -> bytes:
 
 
 def _feed(parser: httptools.HttpResponseParser, data: bytes) -> Exception | None:
-    """Parse ``data``, and return the error that has stopped the parser."""
+    """Feed ``data`` to the parser. Return the error that stopped the parser, or None."""
     try:
         parser.feed_data(data)
     except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -86,9 +89,10 @@ class ReplyStream:
         self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes, awaited: int) -> list[Reply]:
-        """Add received bytes, and return the completed replies, at most ``awaited``.
+        """Add received bytes, and return the completed replies, at most ``awaited`` of them.
 
-        ``b""`` means that the connection has ended. Raises ``ConnectionError`` if there is no reply and none can come.
+        ``b""`` means that the connection has ended. Raises ``ConnectionError`` if no reply is complete and the
+        connection can deliver no further reply.
         """
         self._awaited = awaited
         try:
@@ -102,7 +106,7 @@ class ReplyStream:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers of the last reply, while no other is being read."""
+        """The headers of the last reply. They are valid only until the next reply begins to arrive."""
         return self._headers
 
     def close(self) -> None:
@@ -224,7 +228,7 @@ class StreamedReply:
         return Reply(self.head.status, self.head.headers, self.take())
 
     def close(self) -> None:
-        """Break the reference cycle with the parser. What has arrived can still be taken."""
+        """Break the reference cycle with the parser. ``take`` still returns the data that have already arrived."""
         self._parser = None
 
     def on_message_begin(self) -> None:

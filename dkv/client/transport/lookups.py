@@ -120,7 +120,7 @@ async def resolve_async(host: str, port: int, timeout_s: float | None) -> Addres
 def known_ip_addresses(node: str) -> list[str]:
     """Return ``ip:port`` for each address that the host name in ``node`` had at its last lookup. Does no I/O.
 
-    An address with a path prefix has none, since it is a proxy's.
+    The result is empty if ``node`` has a path prefix, since it is then the address of a proxy.
     """
     host, _, port = node.rpartition(":")
     lookup = _lookups.get((host, int(port))) if port.isdecimal() and "/" not in node else None

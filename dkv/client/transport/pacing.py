@@ -1,8 +1,9 @@
 """Limits how fast a client opens connections for its *long requests*: waits and watches.
 
-Each has a connection to itself. Thousands that dialled at once would overflow the node's queue of new connections, time
-out, and all dial again. So a long request needs one of a few *permits* to dial a node. A permit lasts as long as the
-dialling, so a slow node is dialled less often. Other calls need no permit, since ``admission`` limits their number.
+Each long request has its own connection. If thousands connected at once, they would overflow the node's queue of new
+connections, time out, and all connect again. So a long request needs one of a few *permits* to connect to a node. The
+permit is held while the connection is being made, so a slow node gets fewer new connections. Other calls need no
+permit, since ``admission`` limits their number.
 """
 
 from __future__ import annotations
@@ -23,33 +24,43 @@ if TYPE_CHECKING:
 
 PERMITS: Final = 16
 PERMIT_S_MIN: Final = 0.016
-"""The permits for each node, and the least time between two uses of one. That makes 1,000 connections a second at most,
-which a node's queue holds even if the node stalls for that second. A slow core makes a hundred handshakes of TLS a
-second, so those of five nodes still end within the timeout for connecting.
+"""The number of permits to connect to each node, and the minimum time between two uses of the same permit.
+
+Together they allow at most 1,000 connections a second, which fit into a node's accept queue even if the node stalls for
+that second. A slow core makes a hundred TLS handshakes a second, so the concurrent handshakes with five nodes still end
+within the timeout for connecting.
 """
 
 PERMIT_WAIT_SHARE: Final = 0.75
-"""The part of its timeout for which a request waits for a permit. The remainder is for connecting and the answer."""
+"""The fraction of its timeout for which a request waits for a permit to connect.
+
+The remainder is for connecting and for the answer.
+"""
 
 SPARE_FILES_SHARE: Final = 0.125
 SPARE_FILES_MAX: Final = 256
-"""The part of the process's limit of open files that long requests leave for other calls and renewals."""
+"""The part of the process's limit of open files that waits and watches must leave free for other calls and renewals."""
 
 FEW_REQUESTS: Final = 4
-"""So many requests to each of five nodes leave spare files even at a limit of 256."""
+"""A client with at most this many open requests skips the check for spare file descriptors.
+
+This many requests to each of five nodes leave spare descriptors even if the process's limit is only 256.
+"""
 
 
 class NoPermit(OSError):
-    """A long request got no permit in time. The node is not at fault."""
+    """A wait or a watch did not get the client's own permit to connect in time. The node is not at fault."""
 
     def __init__(self) -> None:
         super().__init__("too many of its waits and watches are connecting")
 
 
 def check_spare_files(requests: int) -> None:
-    """Raise ``OSError`` if only the spare files are left. A new descriptor shows that, as it is the lowest free one.
+    """Raise ``OSError`` if the only free file descriptors are those that are reserved for short calls and renewals.
 
-    A client with no more than ``FEW_REQUESTS`` may use them: the files are then the program's own.
+    The check opens a new descriptor and looks at its number, which is always the lowest free one. It is skipped if
+    ``requests`` is at most ``FEW_REQUESTS``, since it is then the program, not the client, that has used up the
+    descriptors.
     """
     if requests <= FEW_REQUESTS:
         return
@@ -60,7 +71,10 @@ def check_spare_files(requests: int) -> None:
 
 
 class Permits:
-    """One node's permits, for threads. Each is a plain lock, because a semaphore can deadlock a signal handler."""
+    """The permits that threads need to open connections for waits and watches to one node.
+
+    Each permit is a plain lock, because a semaphore can deadlock a signal handler.
+    """
 
     def __init__(self) -> None:
         self._locks = [threading.Lock() for _ in range(PERMITS)]
@@ -69,7 +83,9 @@ class Permits:
 
     @contextmanager
     def taken(self, timeout_s: float) -> Iterator[None]:
-        """Have a permit during the block, for a request with this timeout. Raises ``NoPermit``."""
+        """Hold a permit to connect during the ``with`` block. ``timeout_s`` is the request's timeout. Raises
+        ``NoPermit``.
+        """
         permit = next(self._requests) % PERMITS
         wait_s = min(timeout_s * PERMIT_WAIT_SHARE, threading.TIMEOUT_MAX)
         acquired: list[bool] = []
@@ -87,7 +103,7 @@ class Permits:
 
 
 class AsyncPermits:
-    """One node's permits, for the tasks of one event loop."""
+    """The permits that the tasks of one event loop need to open connections for waits and watches to one node."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         import asyncio  # Imported here to keep the blocking client's import fast.
@@ -96,7 +112,10 @@ class AsyncPermits:
         self._loop = loop
 
     async def take(self, timeout_s: float) -> float | None:
-        """Wait for a permit, for a request with this timeout. Returns when it was given, or None if none came."""
+        """Wait for a permit to connect. Return the time at which it was granted, or None if the wait timed out.
+
+        ``timeout_s`` is the request's timeout, of which the wait may use only a part.
+        """
         import asyncio
 
         try:

@@ -37,9 +37,11 @@ READ_BYTES = 64 * 1024
 
 IDLE_PER_NODE_MAX = 32
 IDLE_MAX = 256
-"""Idle connections are kept up to ``IDLE_MAX`` in all, a quarter of the usual limit of open files, and beyond that
-``IDLE_PER_NODE_MAX`` for each node. A write on a new connection costs a ping too, so many threads that had to reconnect
-would prolong the stall of a slow node.
+"""The limits on idle connections. ``IDLE_MAX`` is a quarter of the usual limit of open files.
+
+The pool keeps up to ``IDLE_MAX`` idle connections in total. Beyond that, it keeps ``IDLE_PER_NODE_MAX`` for each node.
+The limits are generous because a write on a new connection also costs a ping. Many threads that had to reconnect would
+prolong the stall of a slow node.
 """
 
 SOCKET_S_MAX = 1e6
@@ -49,15 +51,19 @@ BUFFERED_BYTES = 64 * 1024
 """A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
 
 SENDER_GRACE_S = 0.05
-"""How long past its deadline a caller waits for the thread that connects and sends for it. The thread can then report
-why it could not connect, or that it sent only a part, where a timeout would mean an unknown outcome.
+"""How long past its deadline a caller waits for the helper thread that connects and sends its request.
+
+In that time the thread can report why it could not connect, or that it sent only a part of the request. Without that
+report, the timeout would mean an unknown outcome.
 """
 
 THREAD_POLL_S = 0.002
 THREAD_POLL_S_MAX = 0.025
 THREAD_POLL_SHARE = 0.25
-"""How often a caller that is waiting on sockets checks whether a thread has finished sending another of its requests:
-after ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the two bounds.
+"""The interval at which a caller that waits on sockets checks whether a helper thread has sent another of its requests.
+
+It is the fraction ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the minimum and maximum
+above.
 """
 
 
@@ -73,7 +79,7 @@ class Connection:
         self.received_bytes = 0
         self.reusable = True
         self.was_long = False
-        """Whether its last request was a long one."""
+        """Whether the connection's last request was a wait for a lock or a key (``Send.is_long``)."""
 
     def send(self, request: Request, deadline: float) -> Failed | None:
         """Send the whole request by ``deadline`` (``time.monotonic``).
@@ -111,7 +117,9 @@ class Connection:
         return replies[0]
 
     def ping(self, exchange: Exchange) -> Reply | Failed | None:
-        """Ask the node for its cluster. Returns None if the exchange's request may follow, and else its outcome."""
+        """Ask the node which cluster it belongs to. Return None if the exchange's request may be sent, and else its
+        outcome.
+        """
         outcome: Reply | Failed | None = self.send(foreign_nodes.ping(exchange.send), exchange.deadline)
         while outcome is None and not exchange.is_abandoned and (left_s := exchange.deadline - time.monotonic()) > 0:
             outcome = self.receive(min(left_s, CONNECT_TIMEOUT_S))
@@ -169,22 +177,30 @@ class Exchange:
         self.deadline = time.monotonic() + send.timeout_s
         self.outcome: Reply | Failed | None = None
         self.sending: threading.Lock | None = None
-        """Held while a thread connects and sends. Until then the connection belongs to that thread."""
+        """A lock that is held while a helper thread connects and sends. During that time the connection belongs to that
+        thread.
+        """
         self.is_abandoned = False
         self.may_be_sent = False
-        """Whether sending has begun. If it has not by the deadline, nothing is sent: ``Connection.send`` refuses."""
+        """Whether sending has begun. If it has not begun by the deadline, ``Connection.send`` refuses, so nothing is
+        sent.
+        """
 
 
 class Pool:
-    """Connections by node, shared by threads (or greenlets): each is out of the pool while it is in use."""
+    """The connections by node, shared by threads or greenlets. A connection is taken out of the pool while it is in
+    use.
+    """
 
     def __init__(self) -> None:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
         self._permits: dict[str, Permits] = {}
         self._lock = interruptible(_thread.RLock())
-        """Reentrant, because a signal handler may make a call in the thread that holds it. It is the interpreter's own
-        lock, which is cheaper than gevent's. Greenlets need none, because nothing waits under it.
+        """Guards the pool. It is reentrant, because a signal handler may make a call in the thread that holds it.
+
+        It is the interpreter's native lock, which is cheaper than gevent's. Greenlets need no lock of their own,
+        because no code waits while it holds this one.
         """
         self._closed = False
         self.tls: ssl.SSLContext | None = None
@@ -303,7 +319,7 @@ class Pool:
             exchange.outcome = failed
 
     def _connect(self, exchange: Exchange) -> Connection | None:
-        """Give the exchange a new connection and return that, or give the exchange its outcome."""
+        """Open a connection for the exchange, and return it. On failure, set the exchange's outcome and return None."""
         busy = self._busy
         try:
             connection = exchange.connection = self._dial(exchange)
@@ -354,7 +370,9 @@ class Pool:
                 self._release(exchange)
 
     def _release(self, exchange: Exchange) -> None:
-        """Return the exchange's connection to the pool, or close it. If a sending thread has it, that does so later."""
+        """Return the exchange's connection to the pool, or close it. If a helper thread is still sending, it does this
+        later.
+        """
         exchange.is_abandoned = True
         if exchange.sending is not None:
             return
@@ -373,7 +391,10 @@ class Pool:
             connection.discard()
 
     def _take_surplus(self) -> Connection | None:
-        """If too many connections are idle, take the oldest one of the node that has most, such as a former leader."""
+        """If too many connections are idle, remove and return the oldest idle connection of the node that has the most.
+
+        That node is often a former leader.
+        """
         lists = [*self._idle.values()]
         if sum(map(len, lists)) > IDLE_MAX:
             with suppress(LookupError):  # A call made in a signal handler may have taken the connections.

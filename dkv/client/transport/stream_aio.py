@@ -1,4 +1,4 @@
-"""One request in an event loop, on a connection of its own, whose reply is read as it arrives: a watch."""
+"""A request on its own connection in an event loop, whose reply is read as it arrives. Used for watches."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.runtime.certificates import explain
 
 UNREAD_BYTES_MAX: Final = 128 * 1024
-"""Beyond this the socket is not read, so a slow reader holds the node back. One read of the socket may add 256 KiB."""
+"""With more unread bytes than this, the socket is not read, so that a slow consumer slows the node's sending.
+
+One read of the socket may exceed the limit by 256 KiB.
+"""
 
 
 class Stream(asyncio.Protocol):
@@ -38,13 +41,15 @@ class Stream(asyncio.Protocol):
         return self._reply.head
 
     async def read(self) -> bytes:
-        """Return what has arrived of the body, or ``b""`` at its end."""
+        """Wait for data, and return the part of the body that has arrived since the last call, or ``b""`` at
+        its end.
+        """
         while not self._reply.unread_bytes and not self._reply.is_complete:
             await self._wait()
         return self._reply.take()
 
     async def whole(self) -> Reply:
-        """Return the reply with all of its body, as of a refusal."""
+        """Read the body to its end, and return the complete reply. Used for error replies."""
         while not self._reply.is_complete:
             await self._wait()
         return self._reply.whole()

@@ -12,16 +12,19 @@ import time
 from typing import Final
 
 EXIT_WAIT_S = 0.2
-"""The longest delay of an exit. It is far more than the CPU time of a handshake, also on a busy machine."""
+"""The longest time by which the exit of the process is delayed for background requests over TLS.
+
+It is far more than the CPU time of a handshake, even on a busy machine.
+"""
 
 REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
-"""The names of the threads that end with their request, renewal or ``on_lost``."""
+"""The names of the threads that the exit waits for. Each ends with its request, renewal or ``on_lost`` callback."""
 
 _has_used_tls = False
 
 
 def note_use() -> None:
-    """Note that this process has a connection with TLS. Without one, an exit waits for nothing."""
+    """Record that this process has used a TLS connection. Only then does the exit wait for background threads."""
     global _has_used_tls
     _has_used_tls = True
 

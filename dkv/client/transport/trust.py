@@ -1,7 +1,8 @@
-"""Decides whether a client uses TLS and which authorities it trusts, and follows a file of authorities that changes.
+"""Decides whether a client uses TLS and which authorities it trusts, and reloads their file when it changes.
 
-A context cannot forget an authority, so a changed file is loaded into a new one. Clients keep the context that
-``tls_for`` gave them, and dial with ``newest`` of it. So a context may be handed from one client to another.
+An ``SSLContext`` cannot forget an authority, so a changed file is loaded into a new context. A client keeps the context
+that ``tls_for`` gave it, and calls ``newest`` on it to get the context with which to connect. So a context may be
+handed from one client to another.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _Version = tuple[int, ...] | None
 
 @dataclass(slots=True)
 class _Source:
-    """Where a context has come from. ``path`` is None for the system's authorities."""
+    """The file of authorities from which a TLS context was made. ``path`` is None for the system's authorities."""
 
     path: str | None
     version: _Version
@@ -59,20 +60,24 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
 
 
 def file_of(tls: ssl.SSLContext) -> str | None:
-    """Return the file from which ``tls_for`` has made the context, or None for the system's. Raises ``KeyError``."""
+    """Return the file from which ``tls_for`` has made the context, or None if it uses the system's authorities.
+
+    Raises ``KeyError`` for a context that ``tls_for`` has not made.
+    """
     return _sources[tls].path
 
 
 def newest(tls: ssl.SSLContext) -> ssl.SSLContext:
-    """Return the context with which to dial."""
+    """Return the TLS context to connect with: ``tls``, or its replacement if its file of authorities was reloaded."""
     source = _sources.get(tls)
     return tls if source is None else source.successor or tls
 
 
 def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
-    """After ``failed`` could not verify a node, load the file if it has changed. Returns whether to dial again.
+    """Reload the file of authorities if it has changed, after the context ``failed`` could not verify a node.
 
-    A file that is missing or half written leaves the old authorities in use.
+    Returns whether there is a newer context with which to try again. A file that is missing or half written leaves the
+    old authorities in use.
     """
     source = _sources.get(tls)
     if source is not None and (version := _version_of(source.path)) not in (None, source.version):
@@ -83,12 +88,12 @@ def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
 
 
 def server_name(host: str) -> str:
-    """Return the name that a host's certificate must have. A final dot is for the resolver alone (RFC 6066 §3)."""
+    """Return the name that a host's certificate must have: the host without a trailing dot (RFC 6066 §3)."""
     return host.removesuffix(".")
 
 
 def _version_of(path: str | None) -> _Version:
-    """Return what changes with a file's content, or None if it cannot be read again, like a pipe."""
+    """Return a file's inode, size and times, which change with its content. Return None if it is not a regular file."""
     if path is not None:
         with suppress(OSError):
             if stat.S_ISREG((found := os.stat(path)).st_mode):

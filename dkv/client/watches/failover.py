@@ -1,11 +1,12 @@
 """Decides when a watch with an open stream tries another node, and which one. Pure.
 
 A stream is *suspect* when its pings (``dkv.protocol.watch_streams``) are missing, or say that the node has no leader.
-The watch then opens a *standby*, a second stream from its token, and keeps reading the first. It moves only if the
-standby is accepted while the first stream is still suspect. So a false suspicion costs one request, and never a stream.
+The watch then opens a *standby*, a second stream that starts at its current token, and keeps reading the first stream.
+It switches only if the standby is accepted while the first stream is still suspect. So a false suspicion costs one
+request, and never drops a working stream.
 
-A *round* tries each other node once, without pauses. The pause after a round doubles while rounds recur, so that
-thousands of watches do not overload a cluster that is slow or down.
+A *round* tries each other node once, without pauses. The pause after a round doubles as long as further rounds are
+needed, so that thousands of watches do not overload a cluster that is slow or down.
 """
 
 from __future__ import annotations
@@ -20,28 +21,37 @@ if TYPE_CHECKING:
     import random
 
 PINGS_MISSED = 3
-"""A stream is suspect after this many intervals of pings without a byte."""
+"""A watch's stream is suspected of having failed after this many ping intervals without any data."""
 
 PINGED_WATCHES_MAX = 256
-"""A client asks for pings only for this many watches, since each ping wakes a reader. They take about 3 % of a core."""
+"""The maximum number of a client's watches that ask for pings.
+
+Each ping wakes a reader, and the pings of this many watches take about 3 % of a core.
+"""
 
 TIMEOUT_S_MIN = 1.0
 TIMEOUT_S_MAX = 4.0
-"""A standby's timeout. It is short at first, as the second node may be dead too, and then doubles for slow links."""
+"""The bounds for the timeout of a *standby*, the second stream that a watch opens when its first seems dead.
+
+The timeout is short at first, as the second node may be dead too. It then doubles, to allow for slow links.
+"""
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX: Final = 4.0
-"""The pause after a round. A random part of up to one half is left out."""
+"""The bounds for the pause after a watch has tried each other node once. Jitter shortens a pause by up to one half."""
 
 CALM_S: Final = 5.0
-"""If no round begins for this long after a pause, timeouts and pauses start again from their minimum."""
+"""If a watch needs no other node for this long after a pause, its timeouts and pauses are reset to their minimum."""
 
 CHECK_S: Final = 0.05
-"""How often a reader that waits for the first stream looks at its standby."""
+"""How often a watch's reader that waits on the first stream checks the second (standby) stream."""
 
 
 class Failover:
-    """The standbys of one watch. Each ``choose`` is followed by ``failed`` or ``end_round``."""
+    """Chooses the nodes and times for the second (*standby*) streams of one watch whose stream seems dead.
+
+    Each call of ``choose`` must be followed by ``failed`` or ``end_round``.
+    """
 
     def __init__(self, nodes: Nodes, rng: random.Random) -> None:
         self._nodes = nodes
@@ -53,18 +63,26 @@ class Failover:
         self._paused_until = -math.inf
 
     def follow(self, node: str, ping_s: float, now: float) -> None:
-        """Begin with a new stream from ``node``. ``ping_s`` is the interval of its pings, or infinity."""
+        """Record that the watch now reads a new stream from ``node``. ``ping_s`` is the interval of its pings, or
+        infinity.
+        """
         self.end_round(now)
         self._current = node
         self._suspect_after_s = PINGS_MISSED * ping_s
 
     def due_in_s(self, quiet_s: float, now: float, *, is_leaderless: bool) -> float:
-        """Return the time until the next standby, if nothing more arrives on a stream that is quiet for ``quiet_s``."""
+        """Return the time until a standby stream should be opened, if the current stream stays silent.
+
+        ``quiet_s`` is how long it has been silent so far.
+        """
         suspect_in_s = 0.0 if is_leaderless else self._suspect_after_s - quiet_s
         return max(suspect_in_s, self._paused_until - now, 0.0)
 
     def choose(self, now: float) -> tuple[str, float]:
-        """Return a standby's address and timeout. A lone address is tried again, since it may be a load balancer."""
+        """Return the address and the timeout for the next standby stream.
+
+        If the client has only one address, that address is tried again, since it may be a load balancer.
+        """
         if not self._tried and now >= self._paused_until + CALM_S:
             self._backoff = 1
         node = self._nodes.choose(now, at_leader=False, kind=Kind.WATCH, avoid=[self._current, *self._tried])
@@ -72,12 +90,14 @@ class Failover:
         return node, min(TIMEOUT_S_MIN * self._backoff, TIMEOUT_S_MAX)
 
     def failed(self, now: float) -> None:
-        """Record that the standby was not accepted. The next one is due at once, unless all nodes have been tried."""
+        """Record that the standby stream was not accepted. The next is due at once, unless all nodes have
+        been tried.
+        """
         if set(self._nodes.known) <= {self._current, *self._tried}:
             self.end_round(now)
 
     def end_round(self, now: float) -> None:
-        """Begin the pause, if a round is under way."""
+        """End the current round of trying other nodes, if there is one, and begin the pause before the next round."""
         if not self._tried:
             return
         self._tried = []

@@ -37,30 +37,36 @@ if TYPE_CHECKING:
 Snapshot = Mapping[str, str | bytes]
 
 FIRST_SCANS_MAX: Final = 3
-"""How often entering a block scans, if the scan's snapshot or the changes since then are dropped meanwhile."""
+"""The maximum number of scans when a mirror's ``with`` block is entered.
+
+A scan is retried if the node drops its snapshot, or the changes since that snapshot, before the mirror is loaded.
+"""
 
 RESCAN = Retry(base_s=0.2, max_s=10.0)
-"""The pauses before further scans, so that a mirror which cannot keep up does not scan all the time."""
+"""The backoff before a mirror scans its keys again, so that a mirror which cannot keep up does not scan constantly."""
 
 STEADY_S: Final = 30.0
-"""After a watch that has lasted this long, the pauses start again from their minimum."""
+"""If a mirror's watch has lasted this long, the backoff between rescans is reset to its minimum."""
 
 JOIN_S: Final = 1.0
-"""How long leaving a block waits for the thread. One that is in a request ends by itself after that request."""
+"""How long leaving the ``with`` block waits for the mirror's thread.
+
+If the thread is still in a request by then, it ends by itself after that request.
+"""
 
 
 class _Copy(Mapping[str, str | bytes]):
-    """What both kinds of mirror have in common. ``_notify`` wakes those who wait for a change."""
+    """The common base of ``Mirror`` and ``AsyncMirror``. ``_notify`` wakes the callers that wait for a change."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = arguments.text("prefix", prefix)
         self._snapshot: MappingProxyType[str, str | bytes] | None = None
         self._draft: dict[str, str | bytes] | None = None
-        """The next snapshot, while a batch is applied."""
+        """The next snapshot of the keys, while it is being built from a batch of changes. Otherwise None."""
         self._watch: Watch | AsyncWatch | None = None
         self._error: DkvError | None = None
         self._end: DkvError | None = None
-        """Why the mirror will not change any more."""
+        """The error that says why the mirror has stopped updating, or None while it still updates."""
         self._pid: int | None = None
         self._loaded_at = 0.0
         self._failures = 0
@@ -112,7 +118,9 @@ class _Copy(Mapping[str, str | bytes]):
         self._pid = os.getpid()
 
     def _load(self, values: dict[str, str | bytes], watch: Watch | AsyncWatch) -> None:
-        """Take the result of a scan, and the open watch that continues it."""
+        """Publish the ``values`` that a scan has read, and keep the open ``watch`` that reports the changes after that
+        scan.
+        """
         self._watch = watch
         self._draft = self._error = None
         self._loaded_at = time.monotonic()
@@ -159,7 +167,9 @@ class _Copy(Mapping[str, str | bytes]):
         return self._end
 
     def _newer_than(self, seen: Snapshot) -> Snapshot | None:
-        """Return the snapshot unless it is still ``seen``. Raises if no other will come."""
+        """Return the current snapshot, or None if it is still ``seen``. Raise instead of returning None if the mirror
+        has ended.
+        """
         snapshot = self.snapshot()
         if snapshot is not seen:
             return snapshot
@@ -180,7 +190,8 @@ class Mirror(_Copy):
     """The read-only mapping that ``Client.mirror`` returns. Any thread may read it.
 
     Each lookup sees the newest state, so take a ``snapshot`` to read several keys that belong together. During an
-    outage the mirror keeps its keys, sets ``trouble``, and retries. After its block it keeps its last snapshot.
+    outage the mirror keeps its keys, sets ``trouble``, and retries. After its ``with`` block has ended, it keeps its
+    last snapshot.
     """
 
     def __init__(self, prefix: str, scan: Callable[..., Scan[Item]], watch: Callable[[str, str | None], Watch]) -> None:
@@ -274,7 +285,10 @@ class Mirror(_Copy):
 
 
 class AsyncMirror(_Copy):
-    """The form of ``Mirror`` that ``AsyncClient.mirror`` returns. Only ``wait`` and the block itself are awaited."""
+    """The asyncio version of ``Mirror``, returned by ``AsyncClient.mirror``.
+
+    Only ``wait`` and ``async with`` are asynchronous. Reading keys needs no ``await``.
+    """
 
     def __init__(
         self, prefix: str, scan: Callable[..., AsyncScan[Item]], watch: Callable[[str, str | None], AsyncWatch]

@@ -34,11 +34,17 @@ from dkv.errors import DkvError, WrongCluster
 from dkv.runtime.certificates import explain
 
 SECOND_LOOK_S = 0.005
-"""A blocked event loop may end a wait before it has read what arrived meanwhile. So a short second wait follows."""
+"""The length of a short second wait for data, after the first wait has timed out.
+
+A blocked event loop may fire the timeout before it has read the data that arrived meanwhile.
+"""
 
 
 class _Standby:
-    """A standby (``failover``). The result of ``task`` is the head of its reply, or None if none came."""
+    """A *standby*: a second stream that a watch opens at another node when its first seems dead (``failover``).
+
+    The result of ``task`` is the reply's status and headers, or None if no reply came.
+    """
 
     def __init__(self, connect: Connect, resources: LoopResources, watches: int) -> None:
         """``watches`` is the number of the client's watches."""
@@ -100,7 +106,8 @@ class AsyncWatch:
         on_data: Callable[[], Awaitable[None]],
         timeout_s: float = math.inf,
     ) -> None:
-        """``resources`` returns what the client has in the running loop. ``on_data`` is awaited when data has arrived.
+        """``resources`` returns the client's connections for the running event loop. ``on_data`` is awaited when data
+        has arrived.
 
         The watch closes itself after ``timeout_s``.
         """
@@ -114,7 +121,11 @@ class AsyncWatch:
         self._standby: _Standby | None = None
         self._ends_at = time.monotonic() + timeout_s
         self._is_served = False
-        """Whether a node has accepted the watch. Until then it has ``GRACE_S`` more, and ends with an error."""
+        """Whether any node has accepted the watch.
+
+        If none has, the watch's timeout is extended by ``GRACE_S``, and its expiry raises an error instead of ending
+        the iteration.
+        """
         self._first_used_at = math.inf
         self._reading = asyncio.Lock()
         self._reader = StreamReader()
@@ -176,7 +187,9 @@ class AsyncWatch:
         await self.aclose()
 
     def __del__(self) -> None:
-        """Hang up if the program drops the watch, as ``break`` does. The event loop would keep its connection open."""
+        """Close the connection if the program drops the watch, as after a ``break``. The event loop would
+        keep it open.
+        """
         if self._response is not None:
             self._response.close_soon()
         if self._standby is not None:
@@ -190,7 +203,9 @@ class AsyncWatch:
         return max(self._ends_at, self._first_used_at) + GRACE_S - now
 
     async def _end(self) -> None:
-        """Close the watch because its time is over, unless it is closed. Raises if no node has ever served it."""
+        """Close the watch because its timeout has expired, unless it is already closed. Raises if no node ever accepted
+        it.
+        """
         if not self._is_closed:
             await self.aclose()
             if not self._is_served:
@@ -282,7 +297,9 @@ class AsyncWatch:
             raise refusal
 
     def _accept(self, stream: Stream, head: Reply) -> None:
-        """Read from this stream from now on, unless its node is too old. Raises ``WrongCluster``."""
+        """Switch to reading from ``stream``, unless its node's version is too old for this watch. Raises
+        ``WrongCluster``.
+        """
         with self._lock:
             if self._watching.is_too_old(head):
                 self._watching.found_too_old(self._clock())
@@ -295,7 +312,9 @@ class AsyncWatch:
         self._response = stream
 
     async def _read(self, response: Stream) -> None:
-        """Read until a token has arrived, or the stream has broken or been replaced. Pings do not end the step."""
+        """Read until an event or a position arrives, or until the stream breaks or is replaced. A ping does not end the
+        read.
+        """
         try:
             while self._response is response and not self._received:
                 data = await self._receive(response)
@@ -317,9 +336,9 @@ class AsyncWatch:
                 self._drop_standby()
 
     async def _receive(self, response: Stream) -> bytes | None:
-        """Return the next bytes, or None if the watch has moved to a standby. Raises ``TimeoutError``.
+        """Return the next bytes, or None if the watch has switched to a standby stream. Raises ``TimeoutError``.
 
-        An overdue heartbeat is noted meanwhile.
+        If a heartbeat becomes overdue during the wait, that is recorded.
         """
         watching = self._watching
         began_at = time.monotonic()
@@ -346,7 +365,7 @@ class AsyncWatch:
         return self._watching.standby_due_in_s(self._reader, quiet_s, self._clock())
 
     async def _fail_over(self) -> None:
-        """Open a standby, or settle the one that is done."""
+        """Open a standby stream at another node. If one has finished connecting, switch to it or drop it."""
         if self._standby is None:
             resources = await self._resources()
             with self._lock:

@@ -1,7 +1,8 @@
 """A watch as a blocking iterator. ``Watching`` makes the decisions; this module connects, reads and waits.
 
-Invariant: an interruption, such as Ctrl-C, loses no event. What was read becomes a ``_Batch`` in one assignment. A
-connection that was interrupted before that is dropped, and the watch resumes after the batch before.
+Invariant: an interruption, such as Ctrl-C, loses no event. The events of a read are stored as a ``_Batch`` in a single
+assignment. If the interruption comes before that assignment, the connection is dropped, and the watch resumes after the
+previous batch.
 """
 
 from __future__ import annotations
@@ -46,11 +47,13 @@ READ_S_MIN = 0.005
 """The minimum timeout of a read. A program that was busy past the silence timeout still gets what arrived meanwhile."""
 
 _NOTHING_RECEIVED = (TimeoutError, BlockingIOError, ssl.SSLWantReadError)
-"""What a socket raises when its timeout is over. The last two are for a timeout of 0."""
+"""The exceptions that a socket raises when no data arrive within its timeout. The last two occur with a
+timeout of 0.
+"""
 
 
 class _Batch(NamedTuple):
-    """The events of one read, each with its token. The stream goes on from ``end_token``."""
+    """The events of one read, each with its token. ``end_token`` is the position from which the stream continues."""
 
     events: Iterator[tuple[str, WatchEvent]]
     end_token: str
@@ -69,9 +72,10 @@ def _request(sock: socket.socket, connect: Connect, response: StreamedReply, *, 
 
 
 class _Standby:
-    """A standby (``failover``). It connects in a thread, so that the reader goes on waiting for the first stream.
+    """A *standby*: a second stream that a watch opens at another node when its first seems dead (``failover``).
 
-    Once it ``is_done``, ``reply`` has the head of its reply, or None if none came.
+    It connects in a thread, so that the reader can keep waiting on the first stream. Once ``is_done`` is true,
+    ``reply`` has the reply's status and headers, or None if no reply came.
     """
 
     def __init__(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits, watches: int) -> None:
@@ -107,9 +111,11 @@ class _Standby:
                 self.close()
 
     def close(self) -> None:
-        """Close the connection. While the thread uses it, at most wake the thread, which then calls this again.
+        """Close the connection. If the connecting thread still uses it, only wake that thread, which then calls this
+        again.
 
-        A TLS socket is left to its timeout, because ``shutdown`` turns its encryption off under the thread.
+        A thread that uses a TLS socket is not woken, but left to time out, because ``shutdown`` would turn the
+        encryption off while the thread uses the socket.
         """
         self._is_closed = True
         sock = self.sock
@@ -123,11 +129,13 @@ class _Standby:
 
 
 class Watch:
-    """A blocking iterator over changes. Each goes to one reader. Any thread or signal handler may ``close`` it.
+    """A blocking iterator over changes. Any thread or signal handler may ``close`` it.
 
-    After a failure it resumes by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
-    ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if no node has
-    served it for minutes. After that a new watch may begin at ``token``.
+    If several threads read it, each event goes to one of them.
+
+    After a failure the watch resumes by itself, at another node if need be. It raises ``Compacted`` if changes were
+    missed, ``ClusterReplaced`` if a different cluster has replaced the watched one, and another ``DkvError`` if no node
+    has served it for minutes. After that a new watch may begin at ``token``.
     """
 
     def __init__(
@@ -142,7 +150,8 @@ class Watch:
     ) -> None:
         """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
 
-        The watch closes itself after ``timeout_s``. ``turns`` returns the permits to dial a node; its name is released.
+        The watch closes itself after ``timeout_s``. ``turns`` returns the permits for connecting to a node. The
+        parameter keeps that name because it is part of a released API.
         """
         self._on_data = on_data
         self._heard_at = 0.0
@@ -153,7 +162,9 @@ class Watch:
         self._tls = tls
         self._is_closed = False
         self._pause = threading.Lock()
-        """A pause waits on this lock, which ``close`` releases. An ``Event`` can deadlock in a signal handler."""
+        """The watch sleeps by waiting on this lock, which ``close`` releases. An ``Event`` could deadlock in a signal
+        handler.
+        """
         self._pause.acquire()
         self._reading = interruptible(threading.Lock())
         self._sock: socket.socket | None = None
@@ -164,7 +175,10 @@ class Watch:
         self._token = watching.token
         self._batch = _Batch(iter(()), watching.token)
         self._is_in_step = True
-        """False while bytes may have left the connection that have not reached the parsers or the batch."""
+        """False while bytes that were read from the socket may not have reached the parsers or ``_batch`` yet.
+
+        An interruption during that time could lose them, so the connection is then dropped.
+        """
         began_at = time.monotonic()
         self._ends_at = began_at + timeout_s + GRACE_S
         try:
@@ -217,7 +231,7 @@ class Watch:
         raise StopIteration
 
     def _advance(self) -> None:
-        """Connect, or read once. All events of the batch have been returned."""
+        """Connect, or read from the stream once. Called when all events of the current batch have been returned."""
         self._token = self._watching.token = self._batch.end_token
         if not self._is_in_step or self._pid != os.getpid():  # A forked child must not read its parent's connection.
             self._drop()
@@ -275,7 +289,10 @@ class Watch:
                 self._read(self._response)
 
     def _ask_or_note_silence(self, connect: Connect) -> None:
-        """A program that interrupts every attempt sees none fail. So an interrupted one may show a silence too."""
+        """Try to connect. If the attempt is interrupted while a heartbeat is overdue, record that the watch is silent.
+
+        Otherwise a program that interrupts every attempt would never see one fail, and would never notice the outage.
+        """
         try:
             self._ask(connect)
         except DkvError:
@@ -309,7 +326,9 @@ class Watch:
             raise refusal
 
     def _accept(self, response: StreamedReply, head: Reply) -> None:
-        """Read from this stream from now on, unless its node is too old. Raises ``WrongCluster``."""
+        """Switch to reading from ``response``, unless its node's version is too old for this watch. Raises
+        ``WrongCluster``.
+        """
         self._begin_reading(response)
         if self._watching.is_too_old(head):
             self._drop()
@@ -371,7 +390,7 @@ class Watch:
         return self._watching.standby_due_in_s(self._reader, time.monotonic() - self._heard_at, self._clock())
 
     def _fail_over(self) -> None:
-        """Open a standby, or settle the one that is done."""
+        """Open a standby stream at another node. If one has finished connecting, switch to it or drop it."""
         standby = self._standby
         if standby is not None and not standby.is_done:
             return
@@ -404,7 +423,7 @@ class Watch:
             self._watching.drop_standby(self._clock())
 
     def _must_notice_silence(self) -> bool:
-        """Whether a heartbeat would become overdue before the connection or the watch is given up."""
+        """Whether the reader must wake to record an overdue heartbeat, before the connection or the watch times out."""
         watching = self._watching
         if watching.is_silent or watching.late_s >= watching.silence_s:
             return False
@@ -428,16 +447,19 @@ class Watch:
         self._is_in_step = True
 
     def _late_left_s(self) -> float:
-        """It is 0 once the heartbeat is overdue, so that even the shortest read notices that."""
+        """Return the time until the heartbeat is overdue. It is 0 from then on, so that even the shortest read notices
+        it.
+        """
         return _left_s(self._heard_at + self._watching.late_s)
 
     def _silence_left_s(self) -> float:
         return self._within(self._heard_at + self._watching.silence_s - time.monotonic())
 
     def _wait_for_bytes(self, sock: socket.socket, timeout_s: float) -> None:
-        """Wait without reading, so that the interruption of an idle watch does not cost its connection.
+        """Wait for data without reading it, so that an interruption of an idle watch does not force a reconnect.
 
-        The TLS sockets of gevent and eventlet wait in the read instead, because ``select`` may not be patched.
+        With the TLS sockets of gevent and eventlet, the wait happens in the read instead, because ``select`` may not be
+        patched.
         """
         if self._tls is None:
             sock.settimeout(timeout_s)

@@ -1,8 +1,8 @@
 """The state machine of a watch: it parses the stream, chooses the next node, and decides when to give up. Pure.
 
 Invariants: a watch resumes from the token after the last event that its reader took, so no event is missed or repeated.
-If events were lost all the same, it raises ``Compacted``. If another cluster has taken the place of the watched one, it
-raises ``ClusterReplaced``.
+If the cluster no longer has the events from that token, the watch raises ``Compacted``. If another cluster has replaced
+the watched one, it raises ``ClusterReplaced``.
 """
 
 from __future__ import annotations
@@ -49,19 +49,22 @@ PATH = "/v1/watch"
 _CLUSTER = cluster_header.HEADER.lower()
 
 SILENCE_S = 45.0
-"""A connection that is silent for this long is dead. A node's announced interval of heartbeats can only shorten
-that. Nodes of older versions announce none, and send a heartbeat every 15 s.
+"""A watch's connection counts as dead after this long without data.
+
+The time is shorter if the node announces a short heartbeat interval, but never longer. Nodes of older versions announce
+no interval, and send a heartbeat every 15 s.
 """
 
 HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 HEARTBEATS_LATE = 1.5
-"""A reader that finds no byte after this many intervals of heartbeats reports ``trouble``, but keeps its connection."""
+"""After this many heartbeat intervals without any data, a watch reports ``trouble``, but keeps its connection."""
 
 REPLACED_S = 10.0
-"""After a different cluster has answered, a watch keeps trying the silent addresses for this long, in case its own
-cluster is still there. Then it raises ``ClusterReplaced``.
+"""After a different cluster has answered, a watch keeps trying the unresponsive addresses for this long.
+
+Its own cluster may still be at one of them. After this time the watch raises ``ClusterReplaced``.
 """
 
 TROUBLE_S = 2.0
@@ -223,13 +226,16 @@ def _parse_event(id: bytes, data: bytes | None) -> tuple[str, WatchEvent | None]
 class ClustersSeen:
     """Records which cluster has answered at each address since a watch was last served.
 
-    One answer from a different cluster does not show that the watched cluster is gone: that address may have been
-    reused while the watched cluster still runs at the others.
+    One answer from a different cluster does not show that the watched cluster is gone. That address may have been
+    reused, while the watched cluster still runs at the other addresses.
     """
 
     def __init__(self) -> None:
         self._is_ours: dict[str, bool | None] = {}
-        """Whether each address last answered for our cluster. None: it was silent, or has no cluster yet."""
+        """For each address, whether its last answer came from the watched cluster.
+
+        None means that the node did not answer, or is in no cluster yet.
+        """
         self._stranger_at: float | None = None
 
     def note(self, node: str, is_ours: bool | None, now: float) -> None:
@@ -240,9 +246,10 @@ class ClustersSeen:
             self._stranger_at = now
 
     def strangers(self, known: Collection[str], now: float) -> list[str]:
-        """Return the addresses at which another cluster has answered, once ours is known to be gone; else nothing.
+        """Return the addresses at which another cluster has answered, if the watched cluster is known to be gone.
 
-        For that, all of ``known`` must have been tried in vain, and a silent address for ``REPLACED_S``.
+        Otherwise return an empty list. The watched cluster counts as gone once all of ``known`` have been tried without
+        finding it. Addresses that do not answer must have been tried for ``REPLACED_S``.
         """
         found = self._is_ours
         if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
@@ -256,8 +263,8 @@ class Watching:
     """The state machine of one watch.
 
     The caller takes the step that ``next_step`` returns, and reports the outcome of a connection with ``opened``,
-    ``refused`` or ``broke``. While a stream is open, it opens a standby (``failover``) when ``standby_due_in_s`` says
-    so, and ends that with ``settle_standby`` or ``drop_standby``.
+    ``refused`` or ``broke``. While a stream is open, the caller opens a second, *standby* stream (``failover``) when
+    ``standby_due_in_s`` says so. It reports the end of that attempt with ``settle_standby`` or ``drop_standby``.
     """
 
     def __init__(
@@ -310,11 +317,17 @@ class Watching:
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
         self._outdated: DkvError | None = None
-        """The error of a node that was too old for this watch. It says more than that of another, which is down."""
+        """The error from a node whose version was too old for this watch.
+
+        It is reported in preference to the error of a node that is merely down, because it is more informative.
+        """
         self._cluster = ""
         self._clusters_seen = ClustersSeen()
         self._wipe_check: WipeCheck | None = nodes.wipe_check()
-        """A watch that has not begun follows a cluster that was wiped, as any call does. None once it has begun."""
+        """The check whether the client's cluster was wiped and replaced. None once the watch has begun.
+
+        Until then, the watch switches to the replacing cluster, as any other call does.
+        """
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
@@ -324,9 +337,10 @@ class Watching:
         self._silence: DkvError | None = None
 
     def trouble(self, now: float) -> DkvError | None:
-        """Return the last error, if the watch has been failing for a while and no stream has lasted since.
+        """Return the last error if the watch has been failing for a while, and no stream has stayed open for long
+        since.
 
-        Otherwise return an error if a heartbeat is overdue.
+        Otherwise return an error if a heartbeat is overdue, or else None.
         """
         if self._trouble is not None and not self._is_well(now):
             return self._trouble
@@ -337,9 +351,10 @@ class Watching:
         return self._silence is not None
 
     def note_silence(self) -> None:
-        """Record that the reader has found no byte after ``late_s``. If the stream breaks, this lasts until one opens.
+        """Record that the reader has received nothing for ``late_s``, so that a heartbeat is overdue.
 
-        The clock alone cannot tell, because heartbeats wait unread while the program does other work.
+        If the stream then breaks, this state lasts until a new stream opens. The reader has to report it, because the
+        clock alone cannot tell: heartbeats wait unread while the program does other work.
         """
         node = self._asked
         error = Unreachable(f"{node} has sent nothing on this watch for {self.late_s:g} s, not even a heartbeat.")
@@ -347,7 +362,7 @@ class Watching:
         self._silence = error
 
     def end_silence(self) -> None:
-        """Record that bytes have arrived, or that nobody waits for them any more."""
+        """Clear the state of an overdue heartbeat, because data have arrived or the watch was closed."""
         self._silence = None
 
     def _is_well(self, now: float) -> bool:
@@ -394,19 +409,26 @@ class Watching:
         return BatchReader() if self._whole_batches else StreamReader()
 
     def standby_due_in_s(self, reader: StreamReader, quiet_s: float, now: float) -> float:
-        """Return the time until a standby is due, if the stream stays quiet. Without a token, it would miss changes."""
+        """Return the time until a standby stream should be opened, if the current stream stays silent.
+
+        The result is infinite while the watch has no token, since a standby would then miss changes.
+        """
         if not self.token:
             return math.inf
         return self._failover.due_in_s(quiet_s, now, is_leaderless=reader.is_leaderless)
 
     def standby(self, now: float) -> Connect:
-        """Return the request of a standby. It is obsolete as soon as the first stream delivers another event."""
+        """Return the request for a standby stream. It becomes obsolete as soon as the first stream delivers another
+        event.
+        """
         return self._connect(*self._failover.choose(now))
 
     def settle_standby(self, node: str, reply: Reply | None, now: float) -> bool:
-        """Record the head of a standby's reply, or that none came. Returns whether the standby replaces the stream.
+        """Record the ``reply`` to a standby stream's request, or None. Return whether the standby replaces the first
+        stream.
 
-        No refusal is final here. The first stream may recover, and if it breaks, ``refused`` gets the same answer.
+        A refusal of the standby never ends the watch. The first stream may recover, and if it breaks instead, the
+        reconnection gets the same refusal and reports it to ``refused``.
         """
         if reply is None or not self._can_move_to(reply):
             self._avoid(node, now)
@@ -419,7 +441,9 @@ class Watching:
         return True
 
     def drop_standby(self, now: float) -> None:
-        """Record that the first stream has recovered or advanced before the standby was settled."""
+        """Record that the standby stream is no longer needed, because the first stream has recovered or delivered an
+        event.
+        """
         self._failover.end_round(now)
 
     def _can_move_to(self, reply: Reply) -> bool:
@@ -432,7 +456,7 @@ class Watching:
         return True
 
     def _avoid(self, node: str, now: float) -> None:
-        """Keep the client's watches away from ``node`` for a moment, and none of its other calls."""
+        """Make the client's watches avoid ``node`` for a moment. Its other calls are not affected."""
         self._nodes.exclude(node, now, EXCLUSION_S, Reach.KIND, kind=Kind.WATCH)
 
     def is_too_old(self, reply: Reply) -> bool:
@@ -440,7 +464,7 @@ class Watching:
         return self._whole_batches and reply.headers.get(MORE_HEADER.lower()) != "1"
 
     def found_too_old(self, now: float) -> None:
-        """Record that the client has dropped a stream that ``is_too_old``."""
+        """Record that the client has dropped a stream because its node's version does not mark the ends of batches."""
         self._outdated = UpgradePending(
             f"{self._asked} does not mark the end of a batch, so a mirror could show half of one, and no other node "
             "has served it. Upgrade the nodes to 0.17 or later, or use a watch."
@@ -454,9 +478,10 @@ class Watching:
         return self._error or Unreachable("No node has accepted this watch within its timeout.")
 
     def queued(self, now: float) -> bool:
-        """Record a wait for a permit to dial. Returns whether other watches have opened meanwhile.
+        """Record that the watch has waited for a permit to connect. Return whether other watches have opened meanwhile.
 
-        The queue is moving then, so the time does not count, and a watch that got no permit may wait again.
+        If they have, the queue for permits is making progress. The wait then does not count against the deadline, and a
+        watch that got no permit may wait again.
         """
         is_moving = self._nodes.watches_opened != self._opened_before
         if is_moving:
@@ -464,7 +489,7 @@ class Watching:
         return is_moving
 
     def should_choose_again(self, now: float) -> bool:
-        """Whether the chosen node has failed another watch while this one waited for its permit."""
+        """Whether another watch has failed at the chosen node while this watch waited for its permit to connect."""
         return not self._was_excluded and self._nodes.is_excluded(self._asked, now, kind=Kind.WATCH)
 
     def watches_of_client(self) -> int:

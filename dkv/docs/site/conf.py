@@ -56,7 +56,11 @@ def setup(app: Any) -> None:
 
 
 def add_navigation(app: Any, page: str, source: list[str]) -> None:
-    """Give the README a section of the navigation for each row of its table. Links alone lead to the kept runs."""
+    """Add a section to the manual's navigation for each row of the README's table of pages.
+
+    The pages of stored runs, under ``results/``, are left out of the navigation and the search, and are reached only by
+    links.
+    """
     if page == root_doc:
         for caption, links in re.findall(r"^\| \*\*(.+?)\*\* \|(.+)", source[0], flags=re.MULTILINE):
             source[0] += _toctree(caption, [f"{a} <{b}>" for a, b in re.findall(r"\[(.+?)\]\((.+?)\)", links)])
@@ -70,7 +74,7 @@ def _toctree(caption: str, entries: list[str]) -> str:
 
 
 def add_error_code(app: Any, kind: str, name: str, value: object, options: object, lines: list[str]) -> None:
-    """End each error's text with its code. Drop a module's own docstring, which is for contributors."""
+    """Append each error class's ``code`` to its documentation. Drop module docstrings, which are for contributors."""
     if kind == "module":
         lines.clear()
     elif isinstance(value, type) and issubclass(value, DkvError) and value is not DkvError:

@@ -202,7 +202,7 @@ class Agent:
         self._started_driver.wake()
 
     def force_leave(self, name: str) -> None:
-        """Mark a failed member as left. A member that is in fact alive refutes this."""
+        """Change the status of a failed member to ``left``. If that member is alive, it announces so and stays."""
         if self._kernel is not None:
             self._kernel.serf.force_leave(name, self._clock.now())
             self._started_driver.wake()
@@ -238,7 +238,7 @@ class Agent:
         await self._memory.close()
 
     def figures(self) -> GossipFigures:
-        """Return the current gauges and counters."""
+        """Return the current gossip metrics (gauges and counters)."""
         if self._kernel is None:
             return GossipFigures()
         return figures_of(self._kernel, self._tally, 0 if self._rpc is None else len(self._rpc))

@@ -2,12 +2,13 @@
 
 To *join* an address is to do a *push/pull* with it: an exchange of whole member lists over TCP.
 
-While this member is alone, it retries all contacts. Afterwards it retries those that are not alive members, with
-growing pauses. Otherwise a member that lost its only contact early would stay isolated: neither gossip nor Serf's
-reconnection would find it.
+While this member is alone, it retries all contacts. Once it has joined, it keeps retrying the contacts that are not
+alive members, with growing pauses. Without these retries, a member that lost its only contact early would stay
+isolated: neither gossip nor Serf's reconnection would find it.
 
-A newcomer also makes extra push/pulls. In a small cluster each broadcast is sent so few times (twice per member in the
-local profile) that one member in twenty misses some, and would learn them only from the next regular push/pull.
+A member that has just joined also makes extra push/pulls. In a small cluster each broadcast is sent only a few times
+(twice per member in the ``local`` timing profile). So one member in twenty misses some broadcasts, and would otherwise
+learn their contents only from the next regular push/pull.
 """
 
 from __future__ import annotations
@@ -44,21 +45,30 @@ to this, or only up to ``ALONE_PAUSE_S_MAX`` while this member is alone.
 
 EARLY_ROUNDS: Final = 8
 EARLY_MEMBERS_MAX: Final = 64
-"""A newcomer makes ``EARLY_ROUNDS`` extra push/pulls, within half a minute, in clusters of up to ``EARLY_MEMBERS_MAX``
-members. Larger clusters repeat their broadcasts often enough.
+"""The largest cluster in which a member that has just joined makes extra exchanges of member lists.
+
+It makes ``EARLY_ROUNDS`` such exchanges (push/pulls) within half a minute, to catch up on broadcasts that it missed.
+Larger clusters repeat their broadcasts often enough.
 """
 
 CALLED_MAX: Final = 16
-"""How many members from the snapshot are tried in one round, besides all seeds. One answer reveals all members."""
+"""How many members from the snapshot file are tried in one round of joins, in addition to all seeds.
+
+A few are enough, because any member that answers sends the whole member list.
+"""
 
 KNOWN_FOR_S: Final = 24 * 3600.0
-"""How long after the start the snapshot's members are still tried (Serf's ReconnectTimeout). After that they are not
-expected back at their old addresses.
+"""How long after startup the members saved in the snapshot file are still tried (Serf's ReconnectTimeout).
+
+After this time they are no longer expected to return at their old addresses.
 """
 
 LINES_S: Final = 5.0
 LINES_S_MAX: Final = 60.0
-"""The first and the longest interval between log lines that report that no contact answers."""
+"""The maximum interval between log lines that report that no member could be reached for a join.
+
+The interval starts at ``LINES_S`` and grows up to this value.
+"""
 
 
 class Contacts:
@@ -96,7 +106,7 @@ class Contacts:
         return [address for address in dict.fromkeys((*seeds, *known)) if address not in alive]
 
     def pause_s(self, *, alone: bool) -> float:
-        """Count a round, and return the pause before the next one."""
+        """Record that a round of join attempts has ended, and return the seconds to wait before the next round."""
         if alone is not self._was_alone:
             self._rounds = 0
         self._was_alone = alone
@@ -105,7 +115,10 @@ class Contacts:
         return pause_s * self._rng.uniform(0.75, 1.25)
 
     def is_early(self, members: int) -> bool:
-        """Return whether this round should include an extra push/pull. Never while this member is alone."""
+        """Return whether this member joined so recently that it should make an extra exchange of member lists.
+
+        The result is False while this member is alone, and in clusters of more than ``EARLY_MEMBERS_MAX`` members.
+        """
         return not self._was_alone and self._rounds <= EARLY_ROUNDS and members <= EARLY_MEMBERS_MAX
 
     def complaint(self, refusals: Mapping[str, str], now: float) -> str:
@@ -158,7 +171,7 @@ class Calls:
             self._note(place, event.refusals[place])
 
     async def keep(self, contacts: Contacts) -> None:
-        """Run rounds of joins until no contact is left to try, or this member leaves."""
+        """Keep retrying joins until no seed or saved member is left to try, or until this member leaves the cluster."""
         while self._kernel.serf.stage is Stage.STAYING:
             self._round(contacts)
             alone = self._is_alone()

@@ -17,7 +17,10 @@ starve other work.
 """
 
 DRAINED_PACKETS_MAX: Final = 1024
-"""The maximum number of datagrams read just before a timer fires. A full receive buffer typically has a few hundred."""
+"""The maximum number of datagrams that are read just before a timer fires.
+
+A full receive buffer typically holds a few hundred datagrams, so this is enough to empty it.
+"""
 
 _MAPPED: Final = "::ffff:"
 """The prefix that a dual-stack socket puts before an IPv4 address."""
@@ -29,11 +32,12 @@ def source_address(host: str, port: int) -> Address:
 
 
 class Datagrams:
-    """Reads and writes the UDP socket directly, without an asyncio transport.
+    """Reads and writes the gossip UDP socket directly, without an asyncio transport.
 
-    A transport delivers only one or a few datagrams and then lets timers run. After a delay, this member would then
-    suspect others of having failed while their acks are waiting in its socket. ``take`` receives each datagram, and
-    ``after`` is called after each batch.
+    An asyncio transport delivers only one or a few datagrams and then lets timers run. After a pause of this process,
+    the probe timers would then fire while acks are still waiting in the socket, and healthy members would be suspected.
+
+    The callback ``take`` receives each datagram, and the callback ``after`` is called after each batch.
     """
 
     def __init__(

@@ -27,18 +27,23 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import contained
 
 TIMER_SLACK_S: Final = 0.0015
-"""The time added to each timer, because uvloop rounds to milliseconds and may fire up to 1.5 ms early. Without it, a
-third of all timers would find nothing due.
+"""The time added to each timer, because uvloop rounds to milliseconds and may fire up to 1.5 ms early.
+
+Without this margin, a third of all timers would fire before their work is due.
 """
 
 SLEEP_S_MAX: Final = 1.0
-"""The longest sleep. Without this limit, a change of the clock's rate could make a timer fire much too late."""
+"""The maximum time for which the driver's timer is set.
+
+Without this limit, a change in the speed of the node's clock could make a timer fire much too late.
+"""
 
 
 class Driver:
-    """Feeds packets, streams and time into the kernel, and carries out what the kernel returns.
+    """Passes packets, TCP streams and the time to the gossip state machine, and performs the I/O that it requests.
 
-    ``deliver(event, now)`` receives each event. ``settle(now)`` is called after the events, before anything is sent.
+    The callback ``deliver(event, now)`` receives each event of the state machine. The callback ``settle(now)`` is
+    called after those events, before anything is sent.
     """
 
     def __init__(
@@ -102,12 +107,12 @@ class Driver:
             self._links.close()
 
     def wake(self) -> None:
-        """Schedule a ``pump``. Call this after giving the kernel a command."""
+        """Schedule a call of ``pump``, which sends pending output. Call this after a command to the state machine."""
         if self._wake is None and not self._closed:
             self._wake = asyncio.get_running_loop().call_soon(self.pump)
 
     def pump(self) -> None:
-        """Deliver the kernel's events, send its packets and requests, and set the timer."""
+        """Deliver the gossip state machine's events, send its packets and TCP requests, and set its next timer."""
         if self._closed:
             return
         if self._wake is not None:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     import random
 
 NAMES_MAX: Final = 4096
-"""How many addresses are mapped to names at most, including those of members that have moved or were forgotten."""
+"""The maximum size of the map from addresses to member names, which includes old addresses and former members."""
 
 HELD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The most bytes queued for one peer and direction. Further datagrams are dropped, as by a router's queue."""

@@ -16,8 +16,9 @@ from dkv.gossip.wire.particulars import Address
 
 BURST_LINES: Final = 200
 LINES_PER_S: Final = 20.0
-"""The rate limit: bursts of ``BURST_LINES``, and ``LINES_PER_S`` on average. The burst is enough for 200 members that
-join at once; anything that lasts longer is better read from metrics.
+"""The average number of gossip log lines allowed per second. Bursts of up to ``BURST_LINES`` are allowed.
+
+A burst is enough for 200 members that join at once. Activity that lasts longer is easier to follow in the metrics.
 """
 
 REFUSALS_S: Final = 5.0

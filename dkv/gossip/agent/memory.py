@@ -1,11 +1,12 @@
 """Reads and writes gossip's files: ``serf.snapshot`` (known members and Lamport times) and ``keyring.json``.
 
-A dedicated thread appends lines to the snapshot without fsync. Written lines survive a killed process. Members
-forgotten in a power cut are learned again from other members, or from Raft (``dkv.cluster.gossip_repair``). A compacted
-snapshot, the keyring and the record of our own leave are fsynced.
+A dedicated thread appends lines to the snapshot without fsync. Written lines survive if the process is killed. If a
+power failure loses lines, those members are learned again from other members, or from Raft
+(``dkv.cluster.gossip_repair``). A compacted snapshot, the keyring and the record of this member's own leave are
+fsynced.
 
-Invariant: failing writes may lose these files' contents, but the member keeps running. Only a file that cannot be read,
-or an invalid keyring, keeps it from starting.
+Invariant: failed writes may lose the contents of these files, but the member keeps running. The member refuses to start
+only if a file cannot be read or the keyring is invalid.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ RETRY_S: Final = 30.0
 """The pause after a failed write. The whole snapshot is then rewritten."""
 
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The most bytes read of either file; the rest is ignored. A compacted snapshot of 16,384 members has 2 MB."""
+"""The maximum number of bytes read from the snapshot file or the keyring file. The rest is ignored.
+
+For comparison, a compacted snapshot of 16,384 members takes 2 MB.
+"""
 
 
 T = TypeVar("T")
@@ -93,7 +97,10 @@ class Memory:
     # --- recording changes --------------------------------------------------------------------------------------------
 
     def note(self, event: MemberEvent) -> None:
-        """Record a member's change. Ignored after our own leave, since a restart must then not rejoin anyone."""
+        """Record a change of a member in the snapshot file.
+
+        Changes are ignored once this member has left the cluster, because it must then not rejoin after a restart.
+        """
         if not self._has_left:
             self._lines.append(self._snapshot.member(event))
             self._news.set()
@@ -117,7 +124,7 @@ class Memory:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def keep(self) -> None:
-        """Write recorded changes until cancelled."""
+        """Write the recorded changes to disk in a loop, until the task is cancelled."""
         while True:
             await self._news.wait()
             await asyncio.sleep(FLUSH_S if await self.flush() else RETRY_S)

@@ -12,10 +12,13 @@ from dkv.gossip.wire.particulars import U16_MAX, Address
 from dkv.protocol.addresses import is_loopback, is_name
 
 LOOK_UP_S: Final = 12.0
-"""The timeout of a look-up. The C library gives each name server 5 s, so this lets the third one answer."""
+"""The timeout of a DNS look-up. The C library waits 5 s per name server, so a third server can still answer."""
 
 ADDRESSES_MAX: Final = 16
-"""The maximum number of addresses used for one name. One member that answers is enough to learn all others."""
+"""The maximum number of IP addresses used for one host name.
+
+A few are enough, because any member that answers sends the whole member list.
+"""
 
 
 class NotFound(Exception):
@@ -73,9 +76,10 @@ def is_local(ip: str) -> bool:
 def choose_own(ips: Sequence[str], bound: str, current: str = "", is_ours: Callable[[str], bool] = is_local) -> str:
     """Choose the IP address to advertise, among the ``ips`` to which the member's own host name resolves.
 
-    Gossip carries only one address. ``bound`` is the listening address, which is preferred. Loopback comes last, since
-    many systems map their own name to it. An address that this machine lacks may be stale, but is not ruled out,
-    because NAT may translate it to ours. ``current``, the address advertised so far, wins a tie. Raises ``NotFound``.
+    Gossip carries only one address per member. The listening address ``bound`` is preferred. A loopback address comes
+    last, because many systems map their own host name to one. Next, an address of this machine is preferred to other
+    addresses, which may be stale. Those are still allowed, because NAT may translate them to this machine's address. In
+    a tie, the address advertised so far (``current``) wins. Raises ``NotFound``.
     """
     usable = [ip for ip in ips if bound == "::" or (":" in ip) == (":" in bound)]
     if not usable:

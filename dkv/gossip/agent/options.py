@@ -16,9 +16,10 @@ class Options:
     """The settings of one member of a Serf cluster.
 
     - ``address``: where to listen, on UDP and TCP. The host may be a name, and port 0 picks a free port.
-    - ``join``: seed members. They are tried until one answers, and again whenever one is not alive in our view, so that
-      separated parts of the cluster merge.
-    - ``directory``: holds ``serf.snapshot`` and ``keyring.json``. That file takes precedence over ``keyring``.
+    - ``join``: the seed members. They are tried until one answers. A seed is tried again whenever this member does not
+      see it as alive, so that separated parts of the cluster merge.
+    - ``directory``: holds ``serf.snapshot`` and ``keyring.json``. The keys in ``keyring.json`` take precedence over
+      ``keyring``.
     - ``rpc``: where to serve ``serf ... -rpc-addr``; None turns RPC off.
     - ``rpc_token``: the token that RPC clients must present; empty if none is needed.
     """

@@ -20,8 +20,9 @@ can block the loop for 20 ms.
 
 LARGE_BYTES: Final = 64 * 1024
 LARGE_MAX: Final = 4
-"""How many messages larger than ``LARGE_BYTES`` are read at a time; the others wait in their sockets. Each may take 2
-MB, which is too much to allow for every incoming connection.
+"""How many messages larger than ``LARGE_BYTES`` are read at a time. The others wait in their sockets.
+
+Each such message may take 2 MB of memory, which is too much to allow for every incoming connection.
 """
 
 
@@ -54,7 +55,7 @@ class Reception:
         return done
 
     def close(self) -> None:
-        """Cancel the decoding that is still queued."""
+        """Shut down the decoding thread, and cancel the decoding of messages that are still queued for it."""
         self._closed = True
         self._thread.shutdown(wait=False, cancel_futures=True)
 

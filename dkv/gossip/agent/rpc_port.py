@@ -1,6 +1,7 @@
-"""The TCP port that serves Serf's command line, with one ``RpcSession`` per connection. Members do not use it.
+"""The TCP port to which the ``serf`` command connects, with one ``RpcSession`` per connection.
 
-A connection writes only as fast as its client reads. Unsent output stays in the session, which limits it.
+Cluster members do not use this port. A connection writes only as fast as its client reads. Unsent output stays in the
+``RpcSession``, which limits its size.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import contained, end_connection
 
 SESSIONS_MAX: Final = 64
-"""The most connections at a time. ``serf monitor`` keeps one for days, other commands for milliseconds."""
+"""The maximum number of open RPC connections.
+
+``serf monitor`` keeps its connection open for days. Other commands need theirs for only milliseconds.
+"""
 
 FIRST_REQUEST_TIMEOUT_S: Final = 10.0
 """A new connection that sends nothing for this long is closed."""
@@ -80,7 +84,7 @@ class RpcPort:
         self.address = Address(address.host, self._server.sockets[0].getsockname()[1])
 
     async def close(self) -> None:
-        """Stop listening, and close each connection once its output is written or the time is up."""
+        """Stop listening, and close each connection once its output is written, or after ``CLOSE_TIMEOUT_S``."""
         self._is_closed = True
         if self._server is not None:
             self._server.close()
@@ -95,7 +99,7 @@ class RpcPort:
                 connection.abort()
 
     def deliver(self, event: KernelEvent, now: float) -> None:
-        """Pass a kernel event to every session."""
+        """Pass an event of the gossip state machine to every RPC session."""
         for connection in self._connections:
             with contained(connection.transport):
                 connection.session.deliver(event, now)

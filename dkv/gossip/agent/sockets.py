@@ -75,7 +75,10 @@ def _bind_both(family: int, host: str, port: int) -> Sockets:
 
 
 def _enlarge(udp: socket.socket) -> None:
-    """Enlarge the receive buffer. If an ack were dropped while this process is busy, its sender would seem dead."""
+    """Enlarge the UDP receive buffer, so that acks are not dropped while this process is busy.
+
+    A dropped ack would make the member that sent it seem dead.
+    """
     size_bytes = RECEIVE_BUFFER_BYTES
     while size_bytes > udp.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF):
         with suppress(OSError):

@@ -95,7 +95,7 @@ class Dialling:
 
 
 STREAMS_MAX: Final = 64
-"""The most incoming connections at a time. Even a cluster of thousands has only a handful."""
+"""The maximum number of open incoming TCP connections. Even in a cluster of thousands, only a few are open."""
 
 Answer = Callable[[StreamMessage, Address], StreamMessage | None]
 """Takes a request and its source, and returns the answer, or None to close the connection without one."""
@@ -104,8 +104,9 @@ Answer = Callable[[StreamMessage, Address], StreamMessage | None]
 class Listening:
     """Serves incoming TCP requests: reads one message, writes at most one, and closes the connection.
 
-    Beyond ``STREAMS_MAX`` connections the oldest is dropped, since a real exchange takes only milliseconds.
-    ``refused(kind, source, why)`` is called for a request that is malformed, times out, or has too large an answer.
+    With more than ``STREAMS_MAX`` connections the oldest is dropped, because a normal exchange takes only milliseconds.
+    The callback ``refused(kind, source, why)`` is called when a request is malformed or times out, or when its answer
+    is too large.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What the node can read of gossip: the members with their statuses, and the agent's metrics."""
+"""Read-only views of the gossip state for the rest of the node: the members' statuses, and gossip's metrics."""
 
 from __future__ import annotations
 
@@ -84,7 +84,10 @@ _QUEUES: Final = ("intent_queue", "event_queue", "query_queue")
 
 
 class Tally(msgspec.Struct):
-    """Counts the traffic on the sockets since the start. ``refused`` counts by one of a few fixed reasons."""
+    """Counters of the gossip sockets' traffic since the start.
+
+    ``refused`` counts rejected input by reason. The reasons are a small fixed set.
+    """
 
     packets_sent: int = 0
     packets_received: int = 0

@@ -1,8 +1,8 @@
 """A member's estimate of whether it is itself slow: the "local health" of Lifeguard, an extension of SWIM.
 
-The score worsens when the member has to refute a claim that it is dead, and when a probe fails without even a *nack* (a
-helper's report that it could not reach the target either). A member with a bad score waits longer before it suspects
-others.
+The score worsens when the member has to refute a report that it is dead. It also worsens when a probe fails and not
+even a *nack* arrives. A nack is the reply of another member that was asked to ping the target and could not reach it
+either. A member with a bad score waits longer before it suspects others.
 """
 
 from __future__ import annotations
@@ -23,5 +23,5 @@ class Awareness:
         self.score = min(max(0, self.score + delta), self._multiplier_max - 1)
 
     def scale_s(self, timeout_s: float) -> float:
-        """Return the timeout, stretched according to the score."""
+        """Return the timeout multiplied by ``score + 1``, so that a member that finds itself slow waits longer."""
         return timeout_s * (self.score + 1)

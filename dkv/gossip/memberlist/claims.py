@@ -42,16 +42,20 @@ def suspicion_min_s(profile: Profile, members: int) -> float:
 
 
 def confirmations_wanted(profile: Profile, members: int) -> int:
-    """Return how many further accusers shorten a suspicion to its minimum, or 0 if the cluster has too few members."""
+    """Return how many other members must confirm a suspicion to reduce its timeout to the minimum.
+
+    Returns 0 if the cluster has too few members to supply that many confirmations.
+    """
     wanted = profile.suspicion_mult - 2
     return wanted if members - 2 >= wanted else 0
 
 
 class Suspicion:
-    """The timeout of one suspicion (Lifeguard's "LHA-Suspicion"). At ``due`` the suspect is declared dead.
+    """The timeout of one suspicion (Lifeguard's "LHA-Suspicion"). At ``due`` the suspected member is declared dead.
 
-    The timeout starts long, because the accuser may be the slow one. Each independent accuser shortens it, down to a
-    minimum that still lets the suspect hear of the suspicion and refute it.
+    The timeout starts long, because the member that raised the suspicion may itself be the slow one. Each other member
+    that independently suspects the same member shortens the timeout. The minimum still leaves the suspected member time
+    to receive the suspicion and refute it.
     """
 
     __slots__ = ("_accusers", "_confirmations", "_max_s", "_min_s", "_started", "_wanted", "due")
@@ -66,7 +70,10 @@ class Suspicion:
         self.due = now + self._total_s()
 
     def confirm(self, accuser: str) -> bool:
-        """Count a further accuser. Return True if that shortened the timeout, and so is worth broadcasting."""
+        """Record that the member ``accuser`` shares this suspicion, and return whether that shortened the timeout.
+
+        Only a confirmation that shortens the timeout is worth broadcasting.
+        """
         if self._confirmations >= self._wanted or accuser in self._accusers:
             return False
         self._accusers.add(accuser)
@@ -83,12 +90,13 @@ class Suspicion:
 
 
 class Moves(NamedTuple):
-    """Functions for the case that a known name appears at another address.
+    """The callbacks that are needed when a known member name appears at another address.
 
-    They tell whether the member has moved, another member uses its name, or a copy of the member is running.
+    They distinguish three cases: the member has moved, a different member uses the same name, or a copy of the member
+    is running.
 
-    ``identity_in(meta)`` returns the identity in a member's metadata, or "". ``ping(address, now, then)`` sends a ping
-    for our own name to that address, and later calls ``then(answered, now)``.
+    ``identity_in(meta)`` returns the identity in a member's metadata, or "". ``ping(address, now, then)`` pings that
+    address under this member's own name, and later calls ``then(answered, now)``.
     """
 
     identity_in: Callable[[bytes], str]
@@ -96,7 +104,10 @@ class Moves(NamedTuple):
 
 
 class Claims:
-    """Applies claims to the member table. ``ourselves`` is this member's first entry, which is broadcast at once."""
+    """Applies SWIM's alive, suspect and dead messages (*claims*) to the member table.
+
+    ``ourselves`` is the initial table entry of this member, which is broadcast at once.
+    """
 
     def __init__(
         self,
@@ -122,11 +133,11 @@ class Claims:
         self._suspicions: dict[str, Suspicion] = {}
         self.leaving = False
         self.suspicions = 0
-        """The number of suspicions accepted since the start."""
+        """The number of suspicions of a member's failure that were accepted since the start."""
         self.refutations = 0
-        """The number of claims about this member that it has refuted since the start."""
+        """How often since the start this member has refuted a wrong message about itself, such as a suspicion."""
         self.turned_away = 0
-        """The number of claims ignored because the member table was full."""
+        """The number of alive messages that were ignored because the member table was full."""
         self._believe_alive(ourselves, now)
 
     @property
@@ -195,7 +206,10 @@ class Claims:
             self._replace(known, State.SUSPECT, claim.incarnation, now)
 
     def dead(self, claim: Dead, now: float) -> None:
-        """Handle a dead message: a suspicion has timed out, or, if the member sent it itself, the member leaves."""
+        """Handle a dead message, which reports that the suspicion of a member has timed out.
+
+        If a member sends a dead message about itself, it means that the member is leaving the cluster.
+        """
         known = self._members.get(claim.node)
         verdict = judge_dead(known, claim, about_us=claim.node == self._name, leaving=self.leaving)
         if verdict is Verdict.REFUTE:
@@ -209,7 +223,7 @@ class Claims:
             self._emit(MemberLeft(described(gone)) if left else MemberFailed(described(gone)))
 
     def suspicion_is_over(self, name: str, now: float) -> None:
-        """Declare a suspect dead, because it did not refute in time."""
+        """Declare the suspected member ``name`` dead, because it did not announce in time that it is alive."""
         self.dead(Dead(incarnation=self._members[name].incarnation, node=name, from_node=self._name), now)
 
     def restate(self, meta: bytes, now: float) -> None:
@@ -217,7 +231,7 @@ class Claims:
         self._announce_above(self.ourselves.incarnation, meta, now)
 
     def leave(self, now: float) -> None:
-        """Announce that this member leaves. It refutes nothing from now on."""
+        """Announce that this member is leaving. From now on it does not refute reports that it is dead."""
         self.leaving = True
         self.dead(Dead(incarnation=self.ourselves.incarnation, node=self._name, from_node=self._name), now)
 
@@ -230,12 +244,12 @@ class Claims:
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
     def _ping_former_address(self, former: NodeState, now: float) -> None:
-        """Handle a claim that places this member at another address, by pinging that address.
+        """Handle an alive message that gives another address for this member, by pinging that address.
 
-        If nothing answers, this member announces its own address with a higher incarnation. An answer means that a copy
-        of this member runs there, which is reported as a name conflict. Without the ping, two running copies would
-        raise their incarnations against each other forever. One ping at a time is enough, because a claim that still
-        stands arrives again.
+        If nothing answers, this member announces its real address with a higher incarnation number. An answer means
+        that a copy of this member runs there, which is reported as a name conflict. Without the ping, two running
+        copies would keep outbidding each other's incarnation numbers forever. Only one ping runs at a time. That is
+        enough, because a wrong address that was not corrected will be gossiped to this member again.
         """
 
         def conclude(answered: bool, now: float) -> None:
@@ -250,17 +264,20 @@ class Claims:
             self._moves.ping(former.address, now, conclude)
 
     def _refute(self, accused_incarnation: int, now: float) -> None:
-        """Refute a claim about this member. The refutation is queued as a broadcast, as no peer may be known yet."""
+        """Refute a wrong message about this member, by announcing that it is alive with a higher incarnation number.
+
+        The announcement is queued as a broadcast, because this member may not know any peer yet.
+        """
         self._awareness.change(+1)
         self.refutations += 1
         self._announce_above(max(self.ourselves.incarnation, accused_incarnation), self.ourselves.meta, now)
         self._emit(Refuted(self.ourselves.incarnation))
 
     def _announce_above(self, incarnation: int, meta: bytes, now: float) -> None:
-        """Announce that this member is alive, with the next incarnation after ``incarnation``.
+        """Announce that this member is alive, with the incarnation number ``incarnation + 1``.
 
-        The incarnation is capped at ``U32_MAX``, which only a forged claim reaches. Such a claim cannot be refuted, and
-        stands until the others forget it.
+        The number is capped at ``U32_MAX``, which only a forged message about this member reaches. Such a message
+        cannot be refuted, and stays in effect until the other members forget it.
         """
         incarnation = min(incarnation + 1, U32_MAX)
         self._believe_alive(msgspec.structs.replace(self.ourselves, meta=meta, incarnation=incarnation), now)

@@ -24,7 +24,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberJoined(msgspec.Struct, frozen=True):
-    """A member that was unknown, failed or left is now alive. The first such event is for this member itself."""
+    """A member is now alive that was unknown, had failed or had left. A member's first such event is about itself."""
 
     member: Member
 
@@ -36,7 +36,7 @@ class MemberUpdated(msgspec.Struct, frozen=True):
 
 
 class MemberFailed(msgspec.Struct, frozen=True):
-    """A member was suspected, and did not refute it in time."""
+    """A member is declared dead: it was suspected of having failed, and did not announce in time that it is alive."""
 
     member: Member
 
@@ -54,7 +54,7 @@ class Refuted(msgspec.Struct, frozen=True):
 
 
 class NameConflict(msgspec.Struct, frozen=True):
-    """Two addresses claim the same name, which may be ours. ``existing`` stays in the table."""
+    """Two addresses use the same member name, which may be this member's. The table keeps the ``existing`` one."""
 
     existing: Member
     other: Member
@@ -103,9 +103,10 @@ Event = (
 
 
 class StreamRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """Asks the shell to connect to ``address``, send ``request``, and report the answer under the number ``stream``.
+    """Asks the I/O layer to connect to ``address`` over TCP, send ``request``, and report the answer.
 
-    At ``deadline``, on the kernel's clock, the request counts as failed even if it is still in progress.
+    ``stream`` is the id with which the answer must be reported. At ``deadline``, a time on the gossip state machine's
+    clock, the request counts as failed even if it is still in progress.
     """
 
     stream: int

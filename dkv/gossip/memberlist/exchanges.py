@@ -19,7 +19,10 @@ from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import StreamMessage
 
 Finish = Callable[[StreamMessage | None, str, float], object]
-"""Called with ``(answer, reason, now)``. If ``answer`` is None, ``reason`` says why in words."""
+"""The callback that receives a TCP request's result, as ``(answer, reason, now)``.
+
+If the request failed, ``answer`` is None and ``reason`` is the error message.
+"""
 
 
 class Requests:
@@ -32,7 +35,9 @@ class Requests:
         self._last = 0
 
     def open(self, address: Address, request: Ping | PushPull, deadline: float, finish: Finish) -> None:
-        """Queue a request for the shell. ``finish`` is called once, at the deadline at the latest."""
+        """Queue a TCP request for the I/O layer. ``finish`` is called once with the result, by ``deadline`` at the
+        latest.
+        """
         self._last += 1
         self._finishes[self._last] = finish
         self._timers.set(Timer.STREAM, deadline, self._last)
@@ -50,20 +55,27 @@ class Requests:
         self.open(address, ping, deadline, finish)
 
     def finish(self, stream: int, answer: StreamMessage | None, reason: str, now: float) -> None:
-        """Complete a request. Does nothing if it has timed out already, since the shell's report can come later."""
+        """Pass the result of a TCP request to its callback.
+
+        This does nothing if the request has already timed out, since the I/O layer may report a result after the
+        deadline.
+        """
         finish = self._finishes.pop(stream, None)
         if finish is not None:
             self._timers.cancel(Timer.STREAM, stream)
             finish(answer, reason, now)
 
     def drain(self) -> list[StreamRequest]:
-        """Take the requests queued since the last call."""
+        """Remove and return the TCP requests that were queued since the last call."""
         requests, self._requests = self._requests, []
         return requests
 
 
 class Exchanges:
-    """Starts push/pulls and merges their results. ``local_state(join)`` returns the Serf layer's state."""
+    """Starts exchanges of whole member tables with other members (*push/pulls*), and merges the received tables.
+
+    The callback ``local_state(join)`` returns the Serf layer's state, which is sent with the table.
+    """
 
     def __init__(
         self,
@@ -106,7 +118,9 @@ class Exchanges:
         return PushPull(join=join, nodes=tuple(self._members), user_state=self._local_state(join))
 
     def merge(self, theirs: PushPull, now: float) -> str:
-        """Merge a peer's whole state and return "", or merge nothing and return the reason in words."""
+        """Merge a peer's whole state and return "". If the state is incompatible, merge nothing and return
+        the reason.
+        """
         refusal = incompatibility(self._members, theirs.nodes)
         if refusal:
             return refusal
@@ -118,7 +132,11 @@ class Exchanges:
         return ""
 
     def _claim(self, node: NodeState, now: float) -> None:
-        """Handle a peer's entry as a claim. A dead member is only suspected, so that it gets a chance to refute."""
+        """Apply one entry of a peer's member table as if it were a gossiped alive, suspect or dead message.
+
+        A member that the peer lists as dead is only marked as suspected, so that it can still announce that it is
+        alive.
+        """
         if node.state is State.ALIVE:
             self._claims.alive(announcement(node), now)
         elif node.state is State.LEFT:

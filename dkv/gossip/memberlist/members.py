@@ -1,11 +1,11 @@
-"""The member table, and memberlist's rules for accepting a *claim* (an alive, suspect or dead message) about a member.
+"""The member table, and memberlist's rules for accepting a *claim* (an alive, suspect or dead message).
 
 Each claim carries the member's *incarnation*, a counter that only the member itself may raise. The higher incarnation
-wins. At equal incarnations, dead beats suspect and suspect beats alive. The other rules handle a name that returns:
-from another address, after a leave, or after a long death.
+wins. At equal incarnations, dead beats suspect and suspect beats alive. The other rules handle a known name that
+appears again: at another address, after the member has left, or after it has long been dead.
 
-Entries are immutable and have the form used in a push/pull (an exchange of whole tables), so the table can be sent as
-it is.
+Entries are immutable and have the form used in a push/pull (an exchange of whole tables), so the table can be sent
+without conversion.
 """
 
 from __future__ import annotations
@@ -28,19 +28,20 @@ GONE = (State.DEAD, State.LEFT)
 
 
 class Verdict(Enum):
-    """What to do with a claim."""
+    """The decision on how to handle a *claim*, which is an alive, suspect or dead message about a member."""
 
     IGNORE = auto()
     ACCEPT = auto()
     REFUTE = auto()
-    """The claim is about this member and is untrue: refute it with a higher incarnation."""
+    """The message is about this member and is wrong. Announce the correct state with a higher incarnation number."""
     CONFIRM = auto()
-    """The claim suspects a member that is already suspected: count it as a confirmation."""
+    """The message suspects a member that is already suspected. Count it as a confirmation of that suspicion."""
     CONFLICT = auto()
-    """A known name is claimed from another address."""
+    """The message gives a different address for a known member name, which is a name conflict."""
     INQUIRE = auto()
-    """The claim has our name and identity but another address. Ping that address to find out whether it is just our
-    former one, or a copy of this member runs there.
+    """The message has this member's name and identity, but another address, which must be pinged.
+
+    The ping shows whether that is only a former address of this member, or whether a copy of this member runs there.
     """
 
 
@@ -90,8 +91,8 @@ def judge_dead(known: NodeState | None, claim: Dead, *, about_us: bool, leaving:
 def incompatibility(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str:
     """Return why two groups of members have incompatible protocol versions, or "" if they can merge.
 
-    Each member must speak a version that all alive members understand. Members that sent no versions are ignored here,
-    whereas Serf's agents fail every exchange once there is such a member.
+    Each member must use a version that all alive members support. Members that reported no versions are ignored here.
+    This differs from HashiCorp's Serf agents, which fail every exchange of states once such a member exists.
     """
     nodes = [node for node in (*ours, *theirs) if node.versions is not None]
     living = {node.versions for node in nodes if node.state is State.ALIVE}
@@ -117,11 +118,12 @@ TABLE_BYTES_MAX = STREAM_BYTES_MAX - USER_STATE_BYTES_MAX - 1024
 """The size limit of the member table. It must fit into a push/pull together with Serf's state and a header."""
 
 ENTRY_BYTES = 96
-"""The bytes of a member in a push/pull, besides its name and metadata: field names, numbers, an IPv6 address."""
+"""The size of one encoded member entry without its name and metadata: field names, numbers and an IPv6 address."""
 
 _ALL_TRIED_MAX = 32
-"""The largest table in which ``pick`` considers every member. In a larger one it makes at most three random draws per
-member, as memberlist does.
+"""The maximum table size at which ``pick`` considers every member.
+
+In a larger table, ``pick`` makes at most three random draws per member, as memberlist does.
 """
 
 
@@ -201,9 +203,10 @@ class Members:
         return list(picked.values())
 
     def next_to_probe(self, ourselves: str, forget_after_s: float, now: float) -> NodeState | None:
-        """Return the next member to probe, or None if there is no other that is alive or suspect.
+        """Return the next member to probe, or None if no other member is alive or suspected.
 
-        Each round has a new random order, and drops the members that have been gone for ``forget_after_s``.
+        Each pass through the table uses a new random order. It also removes the members that died or left
+        ``forget_after_s`` or more seconds ago.
         """
         for _ in range(len(self._order) + 1):
             if self._next >= len(self._order):
@@ -226,7 +229,10 @@ class Members:
         self._next = 0
 
     def _insert(self, name: str) -> None:
-        """Insert a new member at a random place in the probe order. If appended, it would wait for a whole round."""
+        """Insert a new member at a random position in the probe order.
+
+        If it were appended at the end, it would not be probed until all other members had been.
+        """
         self._order.append(name)
         place = int(self._rng.random() * len(self._order))
         self._order[place], self._order[-1] = self._order[-1], self._order[place]

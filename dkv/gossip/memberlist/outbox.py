@@ -30,9 +30,12 @@ class _Broadcast:
 class Broadcasts:
     """A queue of broadcasts, each of which is sent a limited number of times.
 
-    The queue is always sorted: fewest transmits first, so that news is never held up; then the largest, so that small
-    ones fill the rest of a packet; then the newest. Beyond ``broadcasts_max`` entries, the last in that order is
-    dropped. The SWIM layer's queue needs no limit, since it holds at most one message per member.
+    The queue is always sorted. Broadcasts that were sent the fewest times come first, so that new information is never
+    delayed. Among those, larger ones come first, so that small ones can fill the rest of a packet. Among those, newer
+    ones come first.
+
+    With more than ``broadcasts_max`` entries, the last one in this order is dropped. The SWIM layer's queue needs no
+    limit, because it holds at most one message per member.
     """
 
     def __init__(self, broadcasts_max: int | None = None) -> None:
@@ -50,7 +53,7 @@ class Broadcasts:
         return name in self._named
 
     def queue(self, data: bytes, name: str | None = None) -> None:
-        """Queue a broadcast. It replaces an earlier one with the same ``name``, unless that is None."""
+        """Queue a broadcast. If ``name`` is not None, the broadcast replaces a queued one with the same name."""
         assert data, "an empty broadcast"
         broadcast = _Broadcast(name, data, next(self._numbers))
         if name is not None:
@@ -64,10 +67,10 @@ class Broadcasts:
             self.dropped += 1
 
     def take(self, overhead_bytes: int, limit_bytes: int, transmits_max: int) -> list[bytes]:
-        """Take the messages for one packet, and count a transmit for each.
+        """Return the messages for one packet of ``limit_bytes``, and count each as sent once more.
 
-        Each uses its size plus ``overhead_bytes`` of ``limit_bytes``. A message leaves the queue once it has been taken
-        ``transmits_max`` times.
+        Each message needs its own size plus ``overhead_bytes`` in the packet. A message is removed from the queue once
+        it has been returned ``transmits_max`` times.
         """
         taken: list[int] = []
         room = limit_bytes
@@ -104,7 +107,7 @@ Their sizes, plus ``overhead_bytes`` for each, add up to at most ``limit_bytes``
 
 _USER_TYPE_BYTES: Final = 1
 _CHECKSUMS_SINCE: Final = 5
-"""The first memberlist protocol version that knows checksums (message type 12)."""
+"""The first memberlist protocol version that supports checksums (message type 12)."""
 
 
 class Outbox:
@@ -133,9 +136,10 @@ class Outbox:
         self._pack([encode(message) for message in messages], address)
 
     def send_alone(self, message: Message, address: Address) -> None:
-        """Send a message without piggybacked broadcasts (memberlist's SendBestEffort).
+        """Send a message in a packet of its own, without piggybacked broadcasts (memberlist's SendBestEffort).
 
-        Otherwise the answers to a query would use up the few transmits that the query's own broadcast has.
+        A broadcast is sent only a few times. If broadcasts were piggybacked on the answers to a query, those answers
+        would use up the transmissions of the query itself.
         """
         self._enclose([encode(message)], address, checksum=False)
 
@@ -144,14 +148,14 @@ class Outbox:
         self._pack([encode(message) for message in messages], node.address, checksum=_knows_checksums(node))
 
     def gossip_to(self, node: NodeState) -> bool:
-        """Send a packet of broadcasts only. Returns False if there were none."""
+        """Send ``node`` a packet that contains only queued broadcasts. Return False if there were none to send."""
         parts = self._gossip(self.envelope.room_bytes())
         if parts:
             self._enclose(parts, node.address, _knows_checksums(node))
         return bool(parts)
 
     def drain(self) -> list[tuple[bytes, Address]]:
-        """Take the packets built since the last call."""
+        """Remove and return the packets that were built since the last call, each with its destination."""
         packets, self._packets = self._packets, []
         return packets
 
@@ -161,7 +165,7 @@ class Outbox:
         self._enclose(parts, address, checksum)
 
     def _gossip(self, room_bytes: int) -> list[bytes]:
-        """Take encoded broadcasts that fit: SWIM's first, then Serf's."""
+        """Return the encoded broadcasts that fit into ``room_bytes``: first the SWIM layer's, then the Serf layer's."""
         parts = self._broadcasts.take(PART_OVERHEAD_BYTES, room_bytes, self._transmits_max())
         room_bytes -= sum(len(part) + PART_OVERHEAD_BYTES for part in parts)
         overhead_bytes = PART_OVERHEAD_BYTES + _USER_TYPE_BYTES

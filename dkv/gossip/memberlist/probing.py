@@ -32,7 +32,7 @@ from dkv.gossip.wire.push_pull import NodeState, State
 _TCP_PINGS_SINCE = 3
 """The first memberlist protocol version with TCP pings."""
 _NACKS_SINCE = 4
-"""The first memberlist protocol version with nacks."""
+"""The first memberlist protocol version with nacks (replies that an indirect ping got no ack)."""
 
 
 @dataclass(slots=True)
@@ -79,7 +79,7 @@ class Prober:
         """The number of probes that ended in a suspicion, since the start."""
 
     def tick(self, now: float) -> None:
-        """Probe the next member. If the last probe is still running, the next starts when it ends."""
+        """Probe the next member. If the previous probe is still running, the new probe starts when that one ends."""
         self._timers.set(Timer.PROBE, now + self._profile.probe_interval_s)
         self._overdue = self._probe is not None
         if self._overdue:
@@ -96,7 +96,10 @@ class Prober:
         self._timers.set(Timer.PROBE_TIMEOUT, now + self._profile.probe_timeout_s)
 
     def ask_others(self, now: float) -> None:
-        """Handle the probe timeout: start indirect and TCP pings. If this timer fired late, the deadline moves too."""
+        """Handle a direct ping's timeout: ask other members to ping the target, and ping it over TCP.
+
+        If this timer fired late, the probe's deadline is postponed by the same amount.
+        """
         probe = self._running()
         probe.others_asked = True
         probe.deadline += now - (probe.began + self._profile.probe_timeout_s)
@@ -132,7 +135,7 @@ class Prober:
         return True
 
     def nacked(self, sequence: int) -> None:
-        """Handle a nack: a helper could not reach the target, but can reach this member."""
+        """Handle a nack: a member that was asked to ping the target could not reach it, but can reach this member."""
         probe = self._probe
         if probe is not None and probe.ping.sequence == sequence and probe.nacks < probe.nacks_wanted:
             probe.nacks += 1
@@ -170,7 +173,10 @@ class Prober:
 
 
 RELAYS_MAX = 1024
-"""The most relayed pings at a time (memberlist's HandoffQueueDepth). Each lasts at most one probe timeout."""
+"""The maximum number of pings in progress on behalf of other members (memberlist's HandoffQueueDepth).
+
+Each such ping lasts at most one probe timeout.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,10 +187,10 @@ class _Relay:
 
 
 class Relays:
-    """The pings that this member makes on behalf of others, keyed by the sequence number that it gave each.
+    """The pings that this member sends on behalf of other members (SWIM's indirect pings), by sequence number.
 
-    The target's ack is passed back to the asker. Without an ack, a nack tells the asker that at least its link to this
-    member works.
+    The target's ack is forwarded to the requesting member. If no ack arrives, the requesting member gets a negative ack
+    (*nack*), which shows that at least its link to this member works.
     """
 
     def __init__(self, profile: Profile, timers: Timers, outbox: Outbox, our_ping: Callable[[str], Ping]) -> None:
@@ -207,14 +213,16 @@ class Relays:
         self._outbox.send(ping, address=target)
 
     def acked(self, sequence: int) -> None:
-        """Pass an ack back to the asker, if it belongs to a relayed ping."""
+        """If the ack belongs to a ping sent on behalf of another member, forward it to that member."""
         relay = self._relays.pop(sequence, None)
         if relay is not None:
             self._timers.cancel(Timer.RELAY, sequence)
             self._outbox.send(Ack(sequence=relay.sequence), address=relay.asker)
 
     def is_over(self, sequence: int) -> None:
-        """Handle a relayed ping's timeout, and send a nack if the asker wanted one."""
+        """Handle the timeout of a ping sent for another member: send that member a negative ack, if it
+        requested one.
+        """
         relay = self._relays.pop(sequence)
         if relay.nack:
             self._outbox.send(Nack(sequence=relay.sequence), address=relay.asker)

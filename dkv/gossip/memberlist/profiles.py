@@ -1,6 +1,7 @@
-"""memberlist's three profiles of timing (local, lan and wan), in seconds.
+"""memberlist's three timing profiles (local, lan and wan). All times are in seconds.
 
-All members of a cluster should use the same one: a member on ``wan`` suspects later than its peers on ``lan`` expect.
+All members of a cluster should use the same profile. For example, a member on ``wan`` suspects a failure later than its
+peers on ``lan`` expect.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class Profile:
         return self.retransmit_mult * math.ceil(math.log10(members + 1))
 
     def scaled_push_pull_s(self, members: int) -> float:
-        """Return the push/pull interval. It grows with the cluster, because each exchange carries all members."""
+        """Return the interval between exchanges of whole states (push/pulls) for a cluster of this size.
+
+        The interval grows with the cluster, because each exchange carries all members.
+        """
         if members <= 32:
             return self.push_pull_interval_s
         return self.push_pull_interval_s * (math.ceil(math.log2(members) - 5) + 1)

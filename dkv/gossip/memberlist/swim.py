@@ -73,9 +73,10 @@ class Swim:
     ) -> None:
         """Create the member at its advertised ``address``. With a keyring, ``new_nonce`` must return 12 fresh bytes.
 
-        The Serf layer supplies the other functions. ``get_broadcasts`` and ``has_broadcasts`` give its payloads to
-        gossip, ``local_state(join)`` its part of a push/pull, ``ack_payload()`` the payload of our acks, and
-        ``identity_in(meta)`` the identity by which a member is recognized at any address.
+        The Serf layer supplies the other callbacks. ``get_broadcasts`` returns Serf's payloads to gossip, and
+        ``has_broadcasts`` says whether there are any. ``local_state(join)`` returns Serf's part of an exchange of
+        states (push/pull). ``ack_payload()`` returns the payload for this member's acks. ``identity_in(meta)`` returns
+        the identity by which a member is recognized at any address.
         """
         assert address.port, "the advertised port must not be 0"
         _check_meta(meta)
@@ -89,7 +90,9 @@ class Swim:
         self._identity_in = identity_in
         self._has_broadcasts = has_broadcasts
         self._silent_since: float | None = None
-        """The time of the last gossip round while gossip is paused for lack of broadcasts, else None."""
+        """The time of the last gossip round, if gossip is paused because nothing is queued for broadcast. Otherwise
+        None.
+        """
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
         self._timers = Timers()
@@ -123,12 +126,12 @@ class Swim:
             self._receive(message, source, now)
 
     def packets_to_send(self, now: float) -> list[tuple[bytes, Address]]:
-        """Take the datagrams to send, in order, each with its destination."""
+        """Remove and return the queued outgoing datagrams, in order, each with its destination."""
         self._resume_gossip(now)
         return self._outbox.drain()
 
     def send_user_message(self, payload: bytes, address: Address, now: float) -> None:
-        """Send one payload directly to one member, which may be this one: once, and in a packet of its own."""
+        """Send ``payload`` once, in a packet of its own, directly to ``address``, which may be this member's."""
         self._outbox.send_alone(User(payload=payload), address)
 
     # --- streams --------------------------------------------------------------------------------------------------
@@ -152,13 +155,15 @@ class Swim:
         return self._exchanges.state(join)
 
     def merge(self, theirs: PushPull, source: Address, now: float) -> str:
-        """Merge a peer's whole state and return "", or merge nothing and return the reason."""
+        """Merge a peer's whole state and return "". If the state is incompatible, merge nothing and return
+        the reason.
+        """
         return self._exchanges.merge(theirs, now)
 
     def streams_to_open(self, now: float) -> list[StreamRequest]:
-        """Take the TCP requests that the I/O layer must make, which may run concurrently.
+        """Remove and return the queued TCP requests, which the I/O layer must make and may run concurrently.
 
-        It reports each result once, to ``stream_done`` or ``stream_failed``.
+        The I/O layer must report each result once, by calling ``stream_done`` or ``stream_failed``.
         """
         return self._requests.drain()
 
@@ -202,13 +207,17 @@ class Swim:
         self._claims.restate(meta, now)
 
     def leave(self, now: float) -> None:
-        """Announce our leave. Keep running until ``leave_is_broadcast``, and then a while to answer pings."""
+        """Announce that this member is leaving the cluster.
+
+        The caller should keep the member running until ``leave_is_broadcast`` is true, and a little longer to answer
+        pings.
+        """
         if not self._claims.leaving:
             self._claims.leave(now)
 
     @property
     def leave_is_broadcast(self) -> bool:
-        """Whether our leave has been broadcast the full number of times, or no other member is left."""
+        """Whether this member's leave announcement was sent the full number of times, or no other member remains."""
         nobody = not any(node.state not in GONE for node in self._members)
         return self._claims.leaving and (nobody or self._name not in self._broadcasts)
 
@@ -236,7 +245,7 @@ class Swim:
 
     @property
     def refutations(self) -> int:
-        """The number of claims about this member, such as suspicions, that it has refuted."""
+        """How often this member has refuted a wrong message about itself, such as a suspicion that it has failed."""
         return self._claims.refutations
 
     @property
@@ -256,7 +265,9 @@ class Swim:
 
     @property
     def envelope(self) -> Envelope:
-        """The label and the keyring. Key rotation sets a new one."""
+        """The cluster label and the encryption keyring that are applied to packets. Key rotation replaces
+        this value.
+        """
         return self._outbox.envelope
 
     @envelope.setter
@@ -338,7 +349,11 @@ class Swim:
                 self._requests.finish(stream, None, "no answer in time", now)
 
     def _gossip(self, now: float) -> None:
-        """Send broadcasts to a few random members, including recently dead ones, which may be alive and refute."""
+        """Send the queued broadcasts to a few random members.
+
+        Members that were recently declared dead are included, because they may be alive and can then refute their
+        death.
+        """
         if not self._has_gossip():
             self._silent_since = now  # Pause the gossip timer, or an idle node would wake for each empty round.
             return
@@ -357,7 +372,10 @@ class Swim:
         return bool(self._broadcasts) or self._has_broadcasts()
 
     def _resume_gossip(self, now: float) -> None:
-        """Restart paused gossip in its old phase, so that members that hear the same news do not all send at once."""
+        """Restart the paused gossip timer on its original schedule, if there is something to broadcast again.
+
+        Keeping the schedule prevents members that receive the same message from all sending at the same moment.
+        """
         if self._silent_since is not None and self._has_gossip():
             interval_s = self._profile.gossip_interval_s
             self._timers.set(Timer.GOSSIP, now + interval_s - (now - self._silent_since) % interval_s)
@@ -368,9 +386,9 @@ class Swim:
         return Ping(sequence=self._sequence, node=target, source=self._address, source_node=self._name)
 
     def _ping_namesake(self, address: Address, now: float, then: Callable[[bool, float], None]) -> None:
-        """Send a ping for our own name to ``address``, to find out whether a copy of this member runs there.
+        """Ping ``address`` under this member's own name, to find out whether a copy of this member runs there.
 
-        It uses TCP, which loses nothing and fails at once if the port is closed.
+        The ping uses TCP, because TCP retransmits lost packets and fails at once if the port is closed.
         """
         ping = self._our_ping(self._name)
         deadline = now + self._profile.probe_interval_s

@@ -30,7 +30,11 @@ Key = tuple[Timer, str | int]
 
 
 class Timers:
-    """A heap of timers. Few are rescheduled or cancelled, so a stale entry is dropped only when it reaches the top."""
+    """A heap of timers.
+
+    The heap entry of a rescheduled or cancelled timer is removed only when it reaches the top. That is cheap, because
+    few timers are rescheduled or cancelled.
+    """
 
     def __init__(self) -> None:
         self._due: dict[Key, float] = {}

@@ -1,6 +1,7 @@
-"""Runs the Serf queries of an RPC client, including those about encryption keys, and returns their answers to it.
+"""Runs the Serf queries of an RPC client, including those about encryption keys, and sends it the answers.
 
-A *query* is a question that is gossiped to all members, each of which answers the asker directly.
+A *query* is a request that is gossiped to all members. Each member sends its answer directly to the member that started
+the query.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class RpcInquiries:
         self._tallies[asked] = sequence, tally
 
     def deliver(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
-        """Pass a query's ack, answer or end to the client, if the query is this connection's."""
+        """Forward a query's ack, answer or completion to the RPC client, if this connection started the query."""
         match event:
             case QueryFinished():
                 self._finish(event.key)

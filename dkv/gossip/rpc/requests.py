@@ -1,7 +1,8 @@
-"""The requests that the `serf` command sends to an agent's RPC port, and their parser.
+"""The requests that the ``serf`` command sends to an agent's RPC port, and their parser.
 
 The stream is a series of msgpack structs without framing. A request is a header (Command, Seq), followed by a body if
-the command has one. Unlike gossip, RPC writes text and bytes as different types. The parser accepts either for bytes.
+the command has one. Unlike the gossip protocol, RPC uses different msgpack types for text and for bytes. Where bytes
+are expected, the parser accepts both types.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Handshake(msgspec.Struct, frozen=True):
 
 
 class Auth(msgspec.Struct, frozen=True):
-    """Present the token. It follows the handshake if a token is required."""
+    """The RPC command that presents the authentication token. It follows the handshake, if a token is required."""
 
     token: str
 
@@ -59,7 +60,7 @@ class Members(msgspec.Struct, frozen=True):
 
 
 class Tags(msgspec.Struct, frozen=True):
-    """Change our own tags."""
+    """The RPC command that changes the tags of the member that receives it."""
 
     tags: Mapping[str, str]
     delete: tuple[str, ...]
@@ -78,7 +79,7 @@ class Monitor(msgspec.Struct, frozen=True):
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """End the stream or monitor that the request ``sequence`` opened."""
+    """End the event stream or log monitor that was opened by the request with the number ``sequence``."""
 
     sequence: int
 
@@ -96,7 +97,7 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Respond(msgspec.Struct, frozen=True):
-    """Answer a query that a stream delivered under this ``id``."""
+    """Answer a query that the client received on an event stream. ``id`` is the id that came with the query."""
 
     id: int
     payload: bytes
@@ -121,7 +122,10 @@ class ListKeys(msgspec.Struct, frozen=True):
 
 
 class ChangeKeys(msgspec.Struct, frozen=True):
-    """Install, use or remove (the ``verb``) a key, in base64, on all members."""
+    """Install, activate (``use``) or remove an encryption key on all members.
+
+    ``verb`` selects the action. The key is given in base64.
+    """
 
     verb: str
     key: str
@@ -172,7 +176,10 @@ class RequestReader:
         self._header: tuple[int, str] | None = None
 
     def feed(self, data: bytes) -> list[Request]:
-        """Add received bytes, and return the requests now complete. After ``BadPacket``, close the connection."""
+        """Add received bytes, and return the requests that are now complete.
+
+        Raises ``BadPacket`` for invalid input. The caller must then close the connection.
+        """
         self._data += data
         requests = []
         while True:
@@ -190,7 +197,9 @@ class RequestReader:
         return requests
 
     def _take(self, fields: Fields) -> Request | None:
-        """Handle one struct, which is a header or the last header's body. Return the request if it is complete."""
+        """Handle one msgpack struct: a request's header, or the body that follows it. Return the request once
+        complete.
+        """
         if self._header is None:
             sequence = fields["Seq"].integer(U64_MAX)
             command = fields["Command"].text(NAME_BYTES_MAX)

@@ -1,7 +1,8 @@
 """Encodes the responses of an agent's RPC port: a header (Error, Seq), and a body if the command has one.
 
-A subscription or a query continues with *records*, one for each event, log line or answer. Each record follows a header
-with the sequence number of the original request. Text and bytes have the separate types of current msgpack.
+After its response, a subscription or a query continues with *records*, one for each event, log line or answer. Each
+record follows a header with the sequence number of the original request. Text and bytes are encoded as two different
+types, as in the current msgpack specification.
 """
 
 from __future__ import annotations
@@ -65,7 +66,10 @@ def keys_body(report: KeyReport) -> bytes:
 
 
 def no_coordinate_body() -> bytes:
-    """Encode "no coordinate". The client waits for a body even after an error."""
+    """Encode a response body that says that no network coordinate is available.
+
+    A body is needed because the client waits for one even after an error.
+    """
     return msgpack.fields({"Coord": NIL, "Ok": boolean(False)})
 
 
@@ -88,7 +92,10 @@ def user_record(ltime: int, name: str, payload: bytes, *, coalesce: bool) -> byt
 
 
 def query_record(id: int, ltime: int, name: str, payload: bytes) -> bytes:
-    """Encode a stream's record of a received query. The client passes ``id`` to ``Respond`` on this connection."""
+    """Encode a received query for a client's event stream.
+
+    To answer the query, the client sends ``Respond`` with this ``id`` on the same connection.
+    """
     return msgpack.fields(
         {
             "Event": new_text("query"),
@@ -101,13 +108,16 @@ def query_record(id: int, ltime: int, name: str, payload: bytes) -> bytes:
 
 
 def answer_record(kind: str, from_node: str = "", payload: bytes | None = None) -> bytes:
-    """Encode a record of a client's query. ``kind`` is "ack", "response", or "done" after the timeout."""
+    """Encode one result of a query that the client started.
+
+    ``kind`` is "ack", "response", or "done". The "done" record is sent when the query's timeout has passed.
+    """
     packed = NIL if payload is None else new_binary(payload)
     return msgpack.fields({"Type": new_text(kind), "From": new_text(from_node), "Payload": packed})
 
 
 def log_record(line: str) -> bytes:
-    """Encode a monitor's record of a log line."""
+    """Encode a log line for a client that monitors the log (``serf monitor``)."""
     return msgpack.fields({"Log": new_text(line)})
 
 

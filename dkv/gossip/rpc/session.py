@@ -84,15 +84,15 @@ Serf's agents do. It bounds the memory for a client that does not read.
 """
 
 OUTPUT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The amount of unsent output beyond which the connection is closed. Several of the largest responses fit."""
+"""The amount of unsent output above which the connection is closed. It holds several responses of maximum size."""
 
 NO_COORDINATES: Final = "this member keeps no network coordinates"
 
 
 class PendingJoin(msgspec.Struct, frozen=True):
-    """A join that waits for the shell to resolve ``places`` (``HOST:PORT``, ``HOST`` or an address).
+    """A join request that waits for the I/O layer to resolve ``places`` (``HOST:PORT``, ``HOST`` or an address).
 
-    The shell reports the result with ``RpcSession.looked_up``.
+    The I/O layer reports the result with ``RpcSession.looked_up``.
     """
 
     sequence: int
@@ -101,7 +101,10 @@ class PendingJoin(msgspec.Struct, frozen=True):
 
 
 class RpcSession:
-    """One RPC connection. Once ``closed`` is set, the shell sends the remaining output and closes it."""
+    """The state of one RPC connection.
+
+    Once ``closed`` is set, the I/O layer sends the remaining output and closes the connection.
+    """
 
     def __init__(
         self,
@@ -148,13 +151,13 @@ class RpcSession:
             self._serve(request, now)
 
     def data_to_send(self) -> bytes:
-        """Take the pending output."""
+        """Remove and return the bytes that are waiting to be sent to the client."""
         data = bytes(self._output)
         self._output.clear()
         return data
 
     def pending_joins(self) -> list[PendingJoin]:
-        """Take the joins whose host names the shell must resolve."""
+        """Remove and return the join requests whose host names the I/O layer must resolve."""
         pending_joins, self._pending_joins = self._pending_joins, []
         return pending_joins
 
@@ -170,7 +173,9 @@ class RpcSession:
         self._joins[number] = pending_join.sequence, failures
 
     def deliver(self, event: KernelEvent, now: float) -> None:
-        """Handle an event of the gossip kernel. Every session gets every event, and picks what concerns it."""
+        """Handle an event of the gossip state machine. Each session receives all events, and ignores
+        irrelevant ones.
+        """
         match event:
             case MemberEvent() | UserEventReceived() | QueryReceived():
                 for record in self._subscriptions.records(event):
@@ -249,7 +254,10 @@ class RpcSession:
         self._answer(sequence)
 
     def _perform_with_body(self, request: Request, now: float) -> None:
-        """Perform a command whose response has a body, comes later, or is followed by records."""
+        """Perform a command that needs more than an immediate, empty response.
+
+        These are the commands whose response has a body, is sent later, or is followed by a stream of records.
+        """
         sequence = request.sequence
         command = request.command
         match command:

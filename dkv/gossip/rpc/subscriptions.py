@@ -46,10 +46,10 @@ class LogTail:
 
 
 STREAMS_MAX: Final = 64
-"""The most streams of one connection. The `serf` command opens one."""
+"""The maximum number of event streams on one RPC connection. The ``serf`` command opens only one."""
 
 KINDS_MAX: Final = 64
-"""The most event kinds in the request for one stream."""
+"""The maximum number of event kinds that a client may list when it subscribes to an event stream."""
 
 _USER = "user"
 _QUERY = "query"
@@ -105,7 +105,9 @@ class Subscriptions:
         self._streams[sequence] = _read_filters(kinds)
 
     def open_monitor(self, sequence: int, level: str) -> str:
-        """Open the monitor, and return its level in upper case. Raises ``Refused``."""
+        """Subscribe the client to log lines of ``level`` and above. Return the level in upper case, or raise
+        ``Refused``.
+        """
         if self._monitor is not None:
             raise Refused("Monitor already exists")
         if level.upper() not in LEVELS:
@@ -132,7 +134,9 @@ class Subscriptions:
         return [rpc_responses.header(sequence) + self._record(event) for sequence in listening]
 
     def log_records(self, *lines: LogLine) -> list[bytes]:
-        """Encode the lines that reach the monitor's level, if a monitor is open."""
+        """Encode the log lines at or above the level that the client subscribed to. Return [] without a
+        subscription.
+        """
         if self._monitor is None:
             return []
         sequence, level = self._monitor
@@ -149,7 +153,9 @@ class Subscriptions:
                 return rpc_responses.query_record(self._number(event.key), event.key.ltime, event.name, event.payload)
 
     def _number(self, key: QueryKey) -> int:
-        """Assign a query the id by which the client can answer it. Only the last ``PENDING_MAX`` are kept."""
+        """Assign and return the id with which the client can answer a query. Only the last ``PENDING_MAX`` ids are
+        kept.
+        """
         self._ids += 1
         self._queries[self._ids] = key
         self._queries.pop(self._ids - PENDING_MAX, None)

@@ -49,7 +49,10 @@ class MemberEvent(msgspec.Struct, frozen=True):
 
 
 class UserEventReceived(msgspec.Struct, frozen=True):
-    """A user event, delivered once, even if it is our own. With ``coalesce``, only the newest of a name matters."""
+    """A user event has arrived. Each event is delivered once, including the events that this member sent.
+
+    If ``coalesce`` is set, only the newest event with this name matters.
+    """
 
     ltime: int
     name: str
@@ -92,10 +95,11 @@ class QueryFinished(msgspec.Struct, frozen=True):
 
 
 class NameConflictSettled(msgspec.Struct, frozen=True):
-    """The result of a vote on our name, which another member also uses.
+    """The result of the cluster's vote on which of two members with the same name may keep that name.
 
-    ``responses`` members answered, and ``matching`` of them gave our address for the name. If the vote is ``lost``,
-    this member should shut down as Serf's agents do, because the cluster can see only one member per name.
+    ``responses`` is the number of members that answered. ``matching`` is how many of them know the name by this
+    member's address. If ``lost`` is true, this member should shut down as Serf's agents do, because the cluster can
+    have only one member per name.
     """
 
     lost: bool
@@ -104,7 +108,9 @@ class NameConflictSettled(msgspec.Struct, frozen=True):
 
 
 class Departed(msgspec.Struct, frozen=True):
-    """Our graceful leave is complete: the others had time to learn of it, and the sockets may close."""
+    """This member's graceful leave is complete: the other members had time to learn of it, and the sockets
+    may close.
+    """
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -151,7 +157,10 @@ class Rekey(msgspec.Struct, frozen=True):
 
 
 class LeaveSwim(msgspec.Struct, frozen=True):
-    """Serf has broadcast that we intend to leave, so now announce our death in SWIM (``Swim.leave``)."""
+    """Asks the SWIM layer to announce this member as dead (``Swim.leave``), as a step of a graceful leave.
+
+    It is emitted after the Serf layer has broadcast this member's intent to leave.
+    """
 
 
 SerfEvent = (

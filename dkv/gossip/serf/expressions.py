@@ -9,15 +9,19 @@ from __future__ import annotations
 from typing import Final
 
 EXPRESSION_CHARACTERS_MAX: Final = 1024
-"""The longest expression, which bounds the time to parse one. A whole query has no more bytes than this."""
+"""The maximum length of a regular expression, which limits the time to parse it.
+
+A whole Serf query is limited to the same number of bytes.
+"""
 
 STATES_MAX: Final = 1000
-"""The most instructions of a compiled expression, which bounds the search time per byte. A letter takes one
-instruction, and ``.`` takes eight.
+"""The maximum number of RE2 instructions in a compiled expression, which limits the search time per byte.
+
+A literal letter compiles to one instruction, and ``.`` compiles to eight.
 """
 
 MEMORY_BYTES_MAX: Final = 64 * 1024
-"""The memory limit of one compiled expression. The library caches the last 128, which makes 8 MiB in all."""
+"""The memory limit of one compiled expression. The RE2 module caches the last 128, which take at most 8 MiB."""
 
 
 class BadExpression(ValueError):

@@ -26,8 +26,9 @@ PREFIX: Final = "_serf_"
 """The prefix of internal queries' names. Users neither see nor send such queries."""
 
 KEY_LIST_BYTES_MAX: Final = 600
-"""The limit for the base64 keys in an answer to list-keys. The answer's 1,024 bytes must also hold the primary key, a
-message and our name.
+"""The maximum total size of the base64 keys in an answer to the list-keys query.
+
+The answer is limited to 1,024 bytes, and must also hold the primary key, a message and this member's name.
 """
 
 _NO_KEYRING: Final = "No keyring to modify (encryption not enabled)"
@@ -66,7 +67,10 @@ def reply(
 
 
 def _reply_about_conflict(payload: bytes, us: str, member_of: Callable[[str], Member | None]) -> InternalAnswer:
-    """Report the member that we know by the disputed name. A member does not vote on its own name."""
+    """Answer a name conflict query with the member that this member knows under the disputed name.
+
+    If the disputed name is this member's own (``us``), no answer is sent.
+    """
     name = payload.decode(errors="replace")
     return _SILENCE if name == us else InternalAnswer(encode_member(member_of(name)))
 

@@ -11,15 +11,16 @@ from typing import Final
 from dkv.gossip.wire.particulars import U64_MAX
 
 LTIME_MAX: Final = 2**63
-"""The bound at or above which received Lamport times are refused.
+"""Received Lamport times at or above this value are rejected.
 
-A forged 2^64 - 1 wraps the clocks of Serf's agents to 0, and would push ours beyond what can be encoded. Real clocks
-count messages and never come near the bound. Our own messages may exceed it.
+A forged time of 2^64 - 1 wraps the clocks of HashiCorp's Serf agents to 0, and would push this member's clock beyond
+what can be encoded. Real clocks count messages and never come near this limit. The limit is not applied to the messages
+that this member sends.
 """
 
 
 def is_plausible(ltime: int) -> bool:
-    """Return whether a received time is low enough that it and its successor can be used."""
+    """Return whether a received Lamport time is below ``LTIME_MAX``, so that the clock can safely advance past it."""
     return ltime < LTIME_MAX
 
 

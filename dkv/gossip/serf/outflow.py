@@ -16,8 +16,10 @@ _FRAME_BYTES: Final = 2 + 2 + 1 + SEALED_OVERHEAD_BYTES
 """The overhead of a packet with one message: compound header, part length, type byte and encryption."""
 
 GOSSIPED_BYTES_MAX: Final = PACKET_BYTES_MAX - _FRAME_BYTES
-"""The size limit of a broadcast. A larger message would fit no packet and stay queued forever, so it is not queued, and
-spreads only by the periodic exchange of states over TCP (push/pull).
+"""The maximum size of a message that is broadcast by gossip.
+
+A larger message would not fit into any packet and would stay queued forever. So it is not queued, and spreads only
+through the periodic exchange of states over TCP (push/pull).
 """
 
 _LEAVE: Final = "leave"
@@ -40,7 +42,7 @@ class Outflow:
         _queue(self.events, payload)
 
     def own_leave(self, payload: bytes) -> None:
-        """Queue our own leave intent under a name, so that ``own_leave_is_sent`` can track it."""
+        """Queue this member's announcement that it is leaving. ``own_leave_is_sent`` reports when it has been sent."""
         self.intents.queue(payload, _LEAVE)
 
     @property

@@ -33,13 +33,16 @@ if TYPE_CHECKING:
     import random
 
 BROADCAST_TIMEOUT_S: Final = 5.0
-"""The longest wait for our leave intent to be broadcast, and again for SWIM's announcement of our death (Serf's
-BroadcastTimeout).
+"""The timeout of each of the two broadcasts of a graceful leave (Serf's BroadcastTimeout).
+
+The first is Serf's announcement that this member intends to leave. The second is SWIM's announcement that this member
+is dead.
 """
 
 PROPAGATE_DELAY_S: Final = 1.0
-"""How long a leaving member still answers pings after both broadcasts, so that the news can reach all members (Serf's
-LeavePropagateDelay).
+"""How long a leaving member keeps answering pings after it has announced its leave in both Serf and SWIM.
+
+This gives the announcements time to reach all members (Serf's LeavePropagateDelay).
 """
 
 
@@ -58,13 +61,15 @@ _STEPS: Final = {
     Stage.DEATH: (Stage.LINGERING, PROPAGATE_DELAY_S),
     Stage.LINGERING: (Stage.GONE, None),
 }
-"""Maps each stage to the next one and that one's timeout."""
+"""Maps each stage of a graceful leave to the pair (next stage, timeout of the next stage)."""
 
 
 class Departure:
-    """The stages of a graceful leave: broadcast the intent, broadcast the death, then answer pings a while longer.
+    """Tracks the three stages of this member's graceful leave.
 
-    Others then see ``left`` instead of ``failed``. Each stage has a timeout, so a member can leave without live peers.
+    First Serf broadcasts the intent to leave. Then SWIM broadcasts that the member is dead. Finally the member answers
+    pings a little longer. Other members then see it as ``left`` instead of ``failed``. Each stage has a timeout, so a
+    member can leave even if no peer is alive.
     """
 
     def __init__(self) -> None:
@@ -99,21 +104,28 @@ RECONNECT_INTERVAL_S: Final = 30.0
 RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
 """How long a failed member is remembered, and may be reconnected."""
 TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
-"""How long a member that has left is remembered, so that old gossip cannot revive it. This and the three constants
-above are Serf's defaults.
+"""How long a member that has left is remembered, so that old gossip messages cannot mark it as alive again.
+
+This value and the three constants above it are Serf's defaults.
 """
 
 DIRECT_LEAVES_MAX: Final = 64
-"""The maximum number of other members for which our leave intent is also sent to each one directly. Serf does not do
-that. Small clusters repeat broadcasts so rarely (twice per member in the local profile) that one member in eight would
-miss the intent, and take the leave for a failure.
+"""A leaving member also notifies each other member directly, if there are at most this many of them.
+
+HashiCorp's Serf only broadcasts the leave intent. But a small cluster sends each broadcast only a few times (twice per
+member in the ``local`` timing profile). So one member in eight would miss the intent, and would treat the leave as a
+failure.
 """
 
 SwimMemberEvent = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
 
 
 class Presence:
-    """Serf's membership for the member ``name``: the roster, the Lamport clock of intents, and our own leave."""
+    """The Serf membership state of the member ``name``.
+
+    It holds the member list, the Lamport clock for join and leave announcements (*intents*), and the progress of this
+    member's own leave.
+    """
 
     def __init__(
         self, name: str, *, rng: random.Random, now: float, outflow: Outflow, emit: Callable[[SerfEvent], None]
@@ -146,9 +158,10 @@ class Presence:
     # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, payload: bytes | None, now: float) -> None:
-        """Handle an intent, and broadcast its encoded ``payload`` if it is new.
+        """Handle a join or leave announcement (an *intent*), and broadcast its encoded ``payload`` if it is new.
 
-        ``payload`` is None for an intent learned from a peer's whole state (a push/pull), which is not broadcast.
+        ``payload`` is None if the intent was learned from an exchange of whole states (a push/pull). Such an intent is
+        not broadcast.
         """
         self.clock.witness(intent.ltime)
         verdict, happened = self.roster.hear(intent, now, staying=self._departure.staying)
@@ -160,11 +173,14 @@ class Presence:
             self._outflow.intent(payload)
 
     def merge_left(self, name: str, ltime: int, now: float) -> None:
-        """Merge a peer's report that ``name`` has left, and that its last intent had the Lamport time ``ltime``.
+        """Apply a peer's report that the member ``name`` has left the cluster.
 
-        Like Serf, this treats the report as a leave intent at ``ltime + 1``, so that it also takes effect where the
-        intent at ``ltime`` was seen before the member failed. Serf does so even for members that it knows have left,
-        whose times then grow with every exchange. Here such a member's time is only raised to ``ltime``.
+        ``ltime`` is the Lamport time of that member's last join or leave announcement (*intent*). As in HashiCorp's
+        Serf, the report is treated as a leave intent at ``ltime + 1``. That way it also takes effect if this member saw
+        the intent at ``ltime`` and then saw the member fail.
+
+        HashiCorp's Serf does this even for members that it already lists as left, so their Lamport times grow with
+        every exchange. Here the time of such a member is only raised to ``ltime``.
         """
         entry = self.roster.get(name)
         if entry is not None and entry.status is Status.LEFT:
@@ -174,13 +190,18 @@ class Presence:
             self.hear(LeaveIntent(ltime=ltime + 1, node=name), None, now)
 
     def broadcast_join_intent(self, now: float) -> None:
-        """Broadcast a join intent that is newer than all intents about this member, unless it is leaving."""
+        """Broadcast that this member is joining, with a Lamport time newer than all earlier announcements about it.
+
+        This does nothing if the member is leaving.
+        """
         if self._departure.staying:
             intent = JoinIntent(ltime=self.clock.time, node=self.name)
             self.hear(intent, encode(intent), now)
 
     def force_leave(self, name: str, now: float, *, prune: bool) -> None:
-        """Broadcast a leave intent for ``name``, which an operator has declared gone for good."""
+        """Broadcast a leave announcement on behalf of the member ``name``, which an operator declared
+        permanently gone.
+        """
         intent = LeaveIntent(ltime=self.clock.time, node=name, prune=prune)
         self.hear(intent, encode(intent), now)
 

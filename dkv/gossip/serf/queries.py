@@ -1,7 +1,8 @@
-"""Serf's queries: asking them, answering them, and the vote that settles a name conflict.
+"""Serf's queries: sending them, answering them, and the vote that resolves a name conflict.
 
-A query is gossiped to all members. Each answer goes directly to the asker, once, over UDP, and also through relays if
-the asker wants that. Internal queries (``_serf_*``) are answered here and not shown to users.
+A query is gossiped to all members. Each member sends its answer once, over UDP, directly to the member that started the
+query. If the query requests it, the answer is also relayed through other members. Internal queries (``_serf_*``) are
+answered here and are not shown to users.
 """
 
 from __future__ import annotations
@@ -53,22 +54,28 @@ if TYPE_CHECKING:
 
 
 SLOTS: Final = 512
-"""How many of the latest Lamport times have their queries remembered, to detect duplicates (Serf's QueryBuffer)."""
+"""To detect duplicates, queries are remembered for this many of the latest Lamport times (Serf's QueryBuffer)."""
 
 QUERIES_PER_TIME_MAX: Final = 256
-"""The most queries accepted with one Lamport time. To reach it, that many members would have to ask at once."""
+"""The maximum number of queries accepted with the same Lamport time.
+
+The limit is reached only if this many members send a query at the same moment.
+"""
 
 PENDING_MAX: Final = 1024
 """The maximum number of received queries that wait for a user's answer. Beyond it, the oldest is dropped."""
 
 TIMEOUT_MAX_S: Final = 600.0
-"""The longest timeout of a query, whatever the asker requests."""
+"""The maximum timeout of a query. A longer timeout requested by the query's sender is reduced to this value."""
 
 _NS: Final = 1_000_000_000
 
 
 class ResponseRefused(Exception):
-    """A query cannot be answered. The message has Serf's wording, which mentions keys for every kind of query."""
+    """A query cannot be answered.
+
+    The error message copies Serf's wording, which mentions keys even if the query is not about encryption keys.
+    """
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"failed to respond to key query: {reason}")
@@ -83,11 +90,13 @@ class QueryRing:
         self._ltime_min = 0
 
     def skip_before(self, ltime: int) -> None:
-        """Ignore queries before ``ltime``, which were asked before our restart."""
+        """Ignore queries with a Lamport time below ``ltime``, because they were sent before this member restarted."""
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, key: QueryKey) -> bool:
-        """Record a query, and return whether it is new. The clock advances beyond its time in any case."""
+        """Record a query, and return whether it is new. The Lamport clock advances past its time even if it
+        is not new.
+        """
         self._clock.witness(key.ltime)
         if key.ltime < max(self._ltime_min, self._clock.time - SLOTS):
             return False
@@ -102,7 +111,10 @@ class QueryRing:
 
 
 def is_for(filters: Sequence[Filter], name: str, tags: Mapping[str, str]) -> bool:
-    """Return whether a member passes all filters. An unknown, invalid or too expensive filter excludes it."""
+    """Return whether the member with this name and these tags matches all filters of a query.
+
+    A filter that is unknown, invalid or too expensive to evaluate counts as not matching.
+    """
     budget = STATES_MAX
     for each in filters:
         match each:
@@ -152,7 +164,10 @@ class PendingQueries:
         self._by_key = {key: pending for key, pending in self._by_key.items() if now <= pending.deadline}
 
     def settle(self, key: QueryKey, name: str, payload: bytes, now: float) -> tuple[Pending, QueryResponse]:
-        """Build our answer and close the query. Raises ``ResponseRefused``, which leaves the query as it was."""
+        """Build this member's answer to a query, and remove the query from the pending ones.
+
+        Raises ``ResponseRefused`` if the answer is not allowed. Nothing is removed in that case.
+        """
         pending = self._by_key.get(key)
         if pending is None:
             raise ResponseRefused("response already sent")
@@ -194,15 +209,17 @@ def response(query: Pending, name: str, payload: bytes | None, flags: int = 0) -
 
 
 QUERY_TIMEOUT_MULT: Final = 16
-"""The default query timeout in gossip intervals, per power of ten of members (Serf's QueryTimeoutMult). A query reaches
-all members in a few gossip rounds, and answers return directly.
+"""The factor in the default query timeout (Serf's QueryTimeoutMult).
+
+The timeout is this factor * gossip interval * ceil(log10(members + 1)). A query reaches all members within a few gossip
+rounds, and the answers are sent back directly.
 """
 
 OPEN_MAX: Final = 1024
-"""The most open queries of our own. Further ones are refused until some have ended."""
+"""The maximum number of unfinished queries started by this member. Further queries are refused until one ends."""
 
 ANSWERERS_MAX: Final = 16 * 1024
-"""The most members whose answers to one query are accepted, since answers can be forged."""
+"""The maximum number of members whose answers to one query are accepted. It is limited as answers can be forged."""
 
 
 class TooManyQueries(Exception):
@@ -210,7 +227,11 @@ class TooManyQueries(Exception):
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """A query to ask. A ``timeout_s`` of 0 means the default. Answers also pass through ``relay_factor`` members."""
+    """The parameters of a query that this member wants to send.
+
+    A ``timeout_s`` of 0 selects the default timeout. Each answer is sent directly, and is also relayed through
+    ``relay_factor`` other members.
+    """
 
     name: str
     payload: bytes = b""
@@ -256,7 +277,10 @@ class _Open:
 
 
 class OpenQueries:
-    """Our own open queries. Each accepts one ack and one answer per member until its deadline."""
+    """The unfinished queries that this member started.
+
+    Until its deadline, each query accepts one ack and one answer from each member.
+    """
 
     def __init__(self) -> None:
         self._by_key: dict[QueryKey, _Open] = {}
@@ -293,9 +317,10 @@ class OpenQueries:
 
 
 class Vote:
-    """Decides a name conflict: the query ``key`` asks all members which address they know for our name.
+    """Resolves a name conflict by a vote: the query ``key`` asks all members which address they know for the name.
 
-    By Serf's rule, we keep the name if ``n // 2 + 1`` of ``n`` answers have our ``address``. With no answers we lose.
+    By Serf's rule, this member keeps its name if at least ``n // 2 + 1`` of the ``n`` answers contain its ``address``.
+    If there are no answers, it loses the name.
     """
 
     def __init__(self, key: QueryKey, address: Address) -> None:
@@ -320,7 +345,10 @@ class Vote:
 
 
 RELAYS_MAX: Final = 8
-"""The most relays for one answer. A forged query could ask for 255, and cause a packet for each."""
+"""The maximum number of other members through which one answer to a query is relayed.
+
+A forged query could request 255 relays, and each relay costs one packet.
+"""
 
 _RELAYING_PROTOCOL: Final = 5
 
@@ -378,7 +406,10 @@ class Inquiries:
         self._emit(event)
 
     def settle_name(self, now: float) -> None:
-        """Start a vote on our name, unless one is running. If it cannot start, the conflict will be reported again."""
+        """Start a cluster-wide vote on whether this member keeps its disputed name, unless such a vote is running.
+
+        If the vote cannot start, it is not retried here, because the name conflict will be reported again.
+        """
         if self._vote is not None:
             return
         question = Question(name=InternalQuery.CONFLICT, payload=self._name.encode())
@@ -390,7 +421,7 @@ class Inquiries:
     # --- answering ----------------------------------------------------------------------------------------------------
 
     def take_query(self, query: Query, encoded: bytes, now: float) -> None:
-        """Handle a query: if it is new, gossip it on, and deliver it if this member passes its filters."""
+        """Handle a query. A new query is broadcast again, and is delivered if this member matches its filters."""
         if not self.ring.take(QueryKey(query.ltime, query.id)):
             return
         if is_gossiped_on(query):
@@ -413,7 +444,10 @@ class Inquiries:
         self._send(asked, answer)
 
     def relay(self, message: Relay) -> None:
-        """Forward a relayed answer to the asker. Serf's agents relay nothing else, so other messages are dropped."""
+        """Forward another member's answer to the member that started the query.
+
+        Serf's agents relay only answers to queries, so any other kind of message is dropped.
+        """
         if message.message[0] == SerfType.QUERY_RESPONSE and message.address.port:
             self._emit(SendUserMessage(message.address, message.message))
 
@@ -465,7 +499,7 @@ class Inquiries:
                 self._emit(SendUserMessage(member.address, wrapped))
 
     def _relays(self, factor: int) -> list[Member]:
-        """Choose random members as relays. A cluster with too few members uses none."""
+        """Choose up to ``factor`` random members to relay an answer. Return none if the cluster is too small."""
         if len(self._roster) < factor + 1:
             return []
         others = [

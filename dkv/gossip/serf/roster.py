@@ -38,18 +38,22 @@ from dkv.gossip.wire.serf_messages import JoinIntent, LeaveIntent
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0
-"""How long an intent about an unknown member is kept (Serf's RecentIntentTimeout). SWIM reports the member within
-seconds of its intent.
+"""How long a join or leave announcement about an unknown member is kept (Serf's RecentIntentTimeout).
+
+The SWIM layer normally reports the member within seconds of its announcement.
 """
 
 RECENT_INTENTS_MAX: Final = 4096
-"""The most intents kept about unknown members, since they can be forged. It equals the size of Serf's queue."""
+"""The maximum number of join and leave announcements kept about unknown members.
+
+A limit is needed because announcements can be forged. The value equals the size of Serf's broadcast queue.
+"""
 
 Intent = JoinIntent | LeaveIntent
 
 
 class Verdict(Enum):
-    """The effect of an intent on a known member."""
+    """The effect that a join or leave announcement (an *intent*) has on the entry of a known member."""
 
     IGNORE = "not newer than what is known"
     REFUTE = "says that we leave, and we do not"
@@ -64,7 +68,10 @@ _BY_LEAVE: Final = {Status.ALIVE: Verdict.BEGIN_LEAVING, Status.FAILED: Verdict.
 
 
 def judge(intent: Intent, status: Status, status_ltime: int, *, about_us_staying: bool) -> Verdict:
-    """Decide what an intent does to a member with ``status``, whose last intent had ``status_ltime`` (0 if none)."""
+    """Decide how a join or leave announcement (``intent``) affects a member that currently has ``status``.
+
+    ``status_ltime`` is the Lamport time of the member's previous announcement, or 0 if there was none.
+    """
     if intent.ltime <= status_ltime:
         return Verdict.IGNORE
     if isinstance(intent, JoinIntent):
@@ -80,7 +87,10 @@ class _Remembered(NamedTuple):
 
 
 class RecentIntents:
-    """The newest intent about each member that SWIM has not reported yet. When full, it drops the oldest."""
+    """The newest join or leave announcement about each member that the SWIM layer has not reported yet.
+
+    When the collection is full, the oldest announcement is dropped.
+    """
 
     def __init__(self) -> None:
         self._by_name: dict[str, _Remembered] = {}
@@ -89,7 +99,7 @@ class RecentIntents:
         return len(self._by_name)
 
     def remember(self, intent: Intent, now: float) -> bool:
-        """Store an intent, and return whether it is new. Only a new one is gossiped on."""
+        """Store a join or leave announcement, and return whether it is new. Only new ones are broadcast again."""
         known = self._by_name.get(intent.node)
         if known is not None and intent.ltime <= known.intent.ltime:
             return False
@@ -100,7 +110,10 @@ class RecentIntents:
         return True
 
     def newest(self, name: str) -> Intent | None:
-        """Return the newest intent about a name, without removing it: the member may be reaped and join again."""
+        """Return the newest stored join or leave announcement about the member ``name``, or None.
+
+        The announcement stays stored, because the member may be dropped from the member list and then join again.
+        """
         known = self._by_name.get(name)
         return known.intent if known else None
 
@@ -114,14 +127,18 @@ class RecentIntents:
 
 
 MEMBERS_MAX: Final = NODES_MAX
-"""The most members listed. At the limit, the member that failed or left longest ago is dropped. SWIM's table has the
-same limit, but drops dead members within seconds.
+"""The maximum size of the member list. At the limit, the member that failed or left longest ago is dropped.
+
+The SWIM layer's table has the same limit, but it drops dead members within seconds.
 """
 
 LEFT_KEPT: Final = 32
 LEFT_S_MIN: Final = 60.0
-"""Of the members that left, all but the last ``LEFT_KEPT`` are dropped after ``LEFT_S_MIN``, when SWIM has forgotten
-them. Otherwise a day of replaced nodes would weigh on every status and every push/pull.
+"""The minimum time for which a member that has left stays in the member list.
+
+By then the SWIM layer has forgotten the member, and it is dropped unless it is among the last ``LEFT_KEPT`` members
+that left. Otherwise all nodes replaced within a day would enlarge every status report and every exchange of states
+(push/pull).
 """
 
 _UNKNOWN_VERSIONS: Final = Versions(0, 0, 0, 0, 0, 0)
@@ -144,7 +161,11 @@ class Entry(msgspec.Struct):
 
 
 class Roster:
-    """Serf's member list. ``name`` is our own. A leaving member is pruned only after ``prune_delay_s``."""
+    """Serf's member list, as seen by the member ``name``.
+
+    If a leave announcement asks to remove (*prune*) a member that is still leaving, the removal waits for
+    ``prune_delay_s``.
+    """
 
     def __init__(self, name: str, prune_delay_s: float) -> None:
         self._name = name
@@ -174,7 +195,10 @@ class Roster:
     # --- reports from SWIM --------------------------------------------------------------------------------------------
 
     def joined(self, reported: events.Member) -> list[MemberEvent]:
-        """Handle SWIM's report that a member has joined or is back. Its intent may have arrived earlier."""
+        """Handle the SWIM layer's report that a member has joined or has returned.
+
+        The member's Serf join or leave announcement may have arrived before this report.
+        """
         entry = self._entries.get(reported.name)
         status = Status.ALIVE
         happened = list[MemberEvent]()
@@ -201,7 +225,10 @@ class Roster:
         return [MemberEvent(MemberChange.UPDATE, entry.member)]
 
     def gone(self, name: str, now: float) -> list[MemberEvent]:
-        """Handle SWIM's report that a member is gone: it has left if its leave intent came first, else failed."""
+        """Handle the SWIM layer's report that a member is gone.
+
+        The member's status becomes ``left`` if it had announced its leave before, and ``failed`` otherwise.
+        """
         entry = self._entries.get(name)
         if entry is None or entry.status in _GONE:
             return []
@@ -214,10 +241,10 @@ class Roster:
     # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, now: float, *, staying: bool = True) -> tuple[Verdict | None, list[MemberEvent]]:
-        """Apply an intent, and return the verdict and the resulting events.
+        """Apply a join or leave announcement (``intent``), and return its effect and the resulting member events.
 
-        The verdict is None for a new intent about an unknown member. ``staying`` says whether this member intends to
-        stay, which matters for intents about itself.
+        The effect is None for a new announcement about an unknown member. ``staying`` says whether this member intends
+        to stay in the cluster, which matters for announcements about itself.
         """
         entry = self._entries.get(intent.node)
         if entry is None:
@@ -236,11 +263,11 @@ class Roster:
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def next_prune(self) -> float | None:
-        """Return when the next leaving member is due to be pruned."""
+        """Return the time of the next scheduled removal of a leaving member from the list, or None if there is none."""
         return min(self._prune_due.values(), default=None)
 
     def prune(self, now: float) -> list[MemberEvent]:
-        """Drop the members whose prune delay has passed, unless they are alive again."""
+        """Remove the members whose scheduled removal from the list is due, unless they are alive again."""
         due = [name for name, at in self._prune_due.items() if at <= now]
         for name in due:
             del self._prune_due[name]
@@ -248,7 +275,10 @@ class Roster:
         return [self._forget(entry) for entry in entries if entry.status in (Status.LEAVING, Status.LEFT)]
 
     def reap(self, now: float, *, failed_s: float, left_s: float) -> list[MemberEvent]:
-        """Drop members that failed more than ``failed_s`` or left more than ``left_s`` ago, and expired intents."""
+        """Drop the members that failed more than ``failed_s`` ago or left more than ``left_s`` ago.
+
+        Expired join and leave announcements about unknown members are dropped too.
+        """
         self._recent.expire(now)
         limits = {Status.FAILED: failed_s, Status.LEFT: left_s}
         due = [entry for entry in self if entry.status in limits and now - entry.gone_since > limits[entry.status]]
@@ -304,7 +334,7 @@ def _begin_leaving(entry: Entry) -> list[MemberEvent]:
 
 
 def _take_as_left(entry: Entry) -> list[MemberEvent]:
-    """Mark a failed member as left. The delay until it is reaped still counts from its failure."""
+    """Mark a failed member as left. The time until it is dropped from the list still counts from its failure."""
     entry.become(Status.LEFT)
     return [MemberEvent(MemberChange.LEAVE, entry.member)]
 

@@ -1,10 +1,10 @@
 """The Serf state machine of one member: it takes SWIM's events and users' commands, and returns events.
 
 SWIM, the layer below, tracks the members and carries all messages. Serf adds *intents* (announcements of a join or a
-leave), user events and queries. It knows nothing of packets and streams. SWIM asks it for broadcasts
-(``get_broadcasts``) and for its part of a *push/pull*, an exchange of whole states (``local_state``), and passes it
-what arrives (``receive``). Each new message is delivered once, and broadcast again unchanged. ``Kernel`` connects the
-two layers.
+leave), user events and queries. The Serf layer does not deal with packets or streams. The SWIM layer calls
+``get_broadcasts`` for messages to gossip, ``local_state`` for Serf's part of a *push/pull* (an exchange of whole
+states), and ``receive`` to pass on incoming data. Each new message is delivered once, and is broadcast again unchanged.
+``Kernel`` connects the two layers.
 """
 
 from __future__ import annotations
@@ -55,7 +55,11 @@ class Leaving(Exception):
 
 
 class Serf:
-    """One member's Serf layer. ``recovered`` has the previous run's clocks; older events are not delivered again."""
+    """The Serf layer of one member, which handles graceful joins and leaves, user events and queries.
+
+    ``recovered`` holds the Lamport clocks saved before a restart. Events older than those clocks are not delivered
+    again.
+    """
 
     def __init__(
         self,
@@ -120,14 +124,20 @@ class Serf:
     # --- for SWIM -----------------------------------------------------------------------------------------------------
 
     def get_broadcasts(self, overhead_bytes: int, limit_bytes: int) -> list[bytes]:
-        """Take encoded messages to gossip. With ``overhead_bytes`` for each, they fit into ``limit_bytes``."""
+        """Return encoded messages to gossip in one packet, and count them as sent.
+
+        Their sizes, plus ``overhead_bytes`` for each message, add up to at most ``limit_bytes``.
+        """
         return self._outflow.take(overhead_bytes, limit_bytes, max(1, len(self._presence.roster)))
 
     def has_broadcasts(self) -> bool:
         return not self._outflow.is_empty
 
     def local_state(self, join: bool) -> bytes:
-        """Encode Serf's part of a push/pull. If it is too large, it carries only the clocks."""
+        """Encode the Serf layer's state for an exchange of whole states with a peer (a push/pull).
+
+        If the full state is too large, only the Lamport clocks are encoded.
+        """
         roster = self._presence.roster
         state = SerfState(
             ltime=self._presence.clock.time,
@@ -172,12 +182,15 @@ class Serf:
         self._events.append(Advertise(encode_tags(tags)))
 
     def begin_join(self, *, replay: bool) -> None:
-        """Call this before a join's push/pulls. With ``replay``, earlier user events are delivered too."""
+        """Record that a join of the cluster is starting. Call this before exchanging states with the join addresses.
+
+        With ``replay``, user events from before the join are delivered too.
+        """
         self._require_not_leaving("join")
         self._joins_without_history += not replay
 
     def end_join(self, joined: int, now: float, *, replay: bool) -> None:
-        """Call this after a join's push/pulls, of which ``joined`` succeeded."""
+        """Record that a join of the cluster has ended. ``joined`` is the number of successful state exchanges."""
         self._joins_without_history -= not replay
         if joined:
             self._presence.broadcast_join_intent(now)
@@ -191,9 +204,10 @@ class Serf:
         self._presence.leave(now)
 
     def advance_departure(self, now: float, *, death_is_broadcast: bool) -> None:
-        """Advance a graceful leave to its next stage, if that is due. Call this after each send, and at ``next_timer``.
+        """Advance a graceful leave to its next stage, if the current stage is complete or has timed out.
 
-        Pass ``Swim.leave_is_broadcast`` as ``death_is_broadcast``.
+        Call this after packets were sent, and at the time given by ``next_timer``. Pass ``Swim.leave_is_broadcast`` as
+        ``death_is_broadcast``.
         """
         self._presence.advance_departure(now, death_is_broadcast=death_is_broadcast)
 
@@ -228,7 +242,10 @@ class Serf:
         return self._presence.roster.version
 
     def status_ltime(self, name: str) -> int | None:
-        """Return the Lamport time of a member's last intent: 0 if there was none, and None for an unknown member."""
+        """Return the Lamport time of the last join or leave announcement of the member ``name``.
+
+        Returns 0 if there was no announcement, and None if the member is unknown.
+        """
         entry = self._presence.roster.get(name)
         return entry.status_ltime if entry else None
 
@@ -237,7 +254,7 @@ class Serf:
         return Clocks(self._presence.clock.time - 1, self._event_clock.time - 1, self._inquiries.clock.time - 1)
 
     def stats(self) -> dict[str, int]:
-        """Return the statistics of ``serf info``, under its names."""
+        """Return the statistics that ``serf info`` shows, keyed by the names that this command uses."""
         return {
             "members": len(self._presence.roster),
             "failed": len(self._presence.roster.with_status(Status.FAILED)),
@@ -286,9 +303,10 @@ class Serf:
     # --- merging a peer's state ---------------------------------------------------------------------------------------
 
     def _merge(self, user_state: bytes, join: bool, now: float) -> None:
-        """Merge a peer's Serf state.
+        """Merge a peer's Serf state into this member's.
 
-        Members that have left are merged first. Otherwise their Lamport times would be taken for join intents.
+        The members that have left are merged first. Otherwise their Lamport times would be mistaken for announcements
+        that they joined.
         """
         if not user_state:
             return  # The peer runs memberlist without Serf.
@@ -312,7 +330,10 @@ class Serf:
                     self._receive_event(UserEvent(ltime=past.ltime, name=each.name, payload=each.payload), None)
 
     def _witness(self, state: SerfState) -> None:
-        """Advance our Lamport clocks to a peer's. ``witness`` adds one, so it is given the peer's time minus one."""
+        """Advance this member's Lamport clocks to the times in a peer's state.
+
+        ``LamportClock.witness`` adds one to its argument, so it is called with the peer's time minus one.
+        """
         clocks = (state.ltime, self._presence.clock), (state.event_ltime, self._event_clock)
         for ltime, clock in (*clocks, (state.query_ltime, self._inquiries.clock)):
             if ltime > 0 and is_plausible(ltime):

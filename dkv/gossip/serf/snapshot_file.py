@@ -1,11 +1,12 @@
 """Serf's snapshot file, which records the members and the Lamport clocks so that a restarted member can rejoin.
 
-Each change appends a line of text, and the lines are replayed at the start. The file is rewritten (compacted) when it
-has twice the size that its content needs. The format is that of Serf's agent, so either can use the other's file.
+Each change appends a line of text, and the lines are replayed at startup. The file is rewritten (compacted) when it has
+twice the size that its content needs. The format is that of HashiCorp's Serf agent, so dkv and that agent can read each
+other's files.
 
 The lines are ``alive: NAME HOST:PORT``, ``not-alive: NAME``, ``clock: N``, ``event-clock: N``, ``query-clock: N``,
-``leave`` and ``# a comment``. Clocks are the last times *seen*. An invalid line, such as a crash may leave at the end,
-is skipped.
+``leave`` and ``# a comment``. Each clock line holds the last Lamport time seen, not the next one to use. An invalid
+line is skipped, since a crash may leave a partial line at the end.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from dkv.gossip.wire.limits import NAME_BYTES_MAX, NODES_MAX
 from dkv.gossip.wire.particulars import U16_MAX, Address
 
 COMPACTION_BYTES_MIN: Final = 128 * 1024
-"""A smaller file is never compacted (Serf's minCompactSize)."""
+"""The minimum size at which the snapshot file is compacted (Serf's minCompactSize)."""
 
 MEMBER_BYTES: Final = 128
 """The estimated size of a member's line (Serf's snapshotBytesPerNode)."""
@@ -69,10 +70,11 @@ class SnapshotFile:
         return dict(self._alive)
 
     def member(self, event: MemberEvent) -> str:
-        """Record a member's change.
+        """Record a change of a member, and return the line to append to the snapshot file, or "".
 
-        Unlike in Serf, a failed member is kept. It may only be cut off, and if both sides restarted during the
-        partition, neither would contact the other again.
+        Unlike in HashiCorp's Serf, a failed member stays in the file, because it may only be cut off by a network
+        partition. If both sides forgot each other and restarted during the partition, they would never contact each
+        other again.
         """
         name = event.member.node
         address = event.member.address
@@ -86,7 +88,7 @@ class SnapshotFile:
         return f"not-alive: {name}\n" if self._alive.pop(name, None) else ""
 
     def clock(self, seen: Clocks) -> str:
-        """Record the clocks that have advanced."""
+        """Record the Lamport clocks that have advanced, and return the lines to append to the snapshot file."""
         lines = ""
         for label, field in _CLOCK_LINES.items():
             if (ltime := getattr(seen, field)) > getattr(self._clocks, field):

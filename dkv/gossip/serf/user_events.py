@@ -1,7 +1,7 @@
 """A ring buffer of recent user events. It detects duplicates, and is sent in each push/pull (exchange of states).
 
-As in Serf it has 512 slots, indexed by Lamport time. Events more than 512 behind the clock are refused, because their
-slots may have been reused.
+As in Serf, it has 512 slots, indexed by Lamport time. An event whose Lamport time is more than 512 behind the clock is
+rejected, because its slot may have been reused.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ SLOTS: Final = 512
 """The size of the ring (Serf's EventBuffer)."""
 
 EVENT_ACCEPTED_BYTES_MAX: Final = 9 * 1024
-"""The limit for the name and payload of a received event. No configuration of Serf allows more."""
+"""The maximum size of a received user event's name and payload. No Serf configuration allows larger events."""
 
 RING_BYTES_MAX: Final = 512 * 1024
-"""The maximum total size of the events kept: half of the limit for Serf's state in a push/pull. A full ring of events
-of the normal maximum size (512 bytes) takes half of that again.
+"""The maximum total size of the user events kept in the ring buffer.
+
+This is half of the size limit for Serf's state in an exchange of states (push/pull). A ring that is full of events of
+the normal maximum size (512 bytes) uses half of this value.
 """
 
 _EVENT_OVERHEAD_BYTES: Final = 16
@@ -50,7 +52,9 @@ class _Slot:
 
 
 class EventRing:
-    """The recent user events. Taking an event advances ``clock``."""
+    """A ring buffer of recent user events, used to detect duplicates. Adding an event advances the Lamport
+    ``clock``.
+    """
 
     def __init__(self, clock: LamportClock) -> None:
         self._clock = clock
@@ -59,11 +63,16 @@ class EventRing:
         self._ltime_min = 0
 
     def skip_before(self, ltime: int) -> None:
-        """Ignore events before ``ltime``: they precede our join, or were delivered before our restart."""
+        """Ignore user events with a Lamport time below ``ltime``.
+
+        Such events were sent before this member joined, or were already delivered before it restarted.
+        """
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, event: UserEvent) -> bool:
-        """Store an event, and return whether it is new. The clock advances beyond its time in any case."""
+        """Store a user event, and return whether it is new. The Lamport clock advances past its time even if
+        it is not.
+        """
         self._clock.witness(event.ltime)
         size = _size(event)
         past = PastEvent(event.name, event.payload)
@@ -80,7 +89,7 @@ class EventRing:
         return True
 
     def told(self) -> tuple[PastEvents, ...]:
-        """Return the events that a push/pull carries."""
+        """Return the recent user events that are sent to a peer in an exchange of whole states (a push/pull)."""
         oldest = self._oldest()
         return tuple(PastEvents(s.ltime, tuple(s.events)) for s in self._slots.values() if s.ltime >= oldest)
 
@@ -88,7 +97,10 @@ class EventRing:
         return max(self._ltime_min, self._clock.time - SLOTS)
 
     def _slot(self, ltime: int) -> _Slot:
-        """Return the slot for ``ltime``. Events of another time in that slot are too old by now, and are dropped."""
+        """Return the ring buffer slot for the Lamport time ``ltime``.
+
+        If the slot still holds events of another Lamport time, those are too old by now and are dropped.
+        """
         index = ltime % SLOTS
         if index in self._slots and self._slots[index].ltime != ltime:
             self._drop(index)

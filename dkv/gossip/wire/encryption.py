@@ -1,8 +1,10 @@
 """AES-GCM encryption of packets and streams, and the keyring that lets keys be rotated.
 
 An encrypted ("sealed") message is ``version u8 | nonce 12 | ciphertext | tag 16``. The key's size selects AES-128, -192
-or -256. All members send version 1. Version 0, which pads to blocks (PKCS #7), is only read. No other gossip module
-imports ``cryptography``, and this one only for a keyring, so that a node without a key starts sooner.
+or -256. All members send version 1. Version 0, which pads to blocks (PKCS #7), is accepted but never sent.
+
+No other gossip module imports ``cryptography``. This module imports it only when a keyring is created, so that a node
+without encryption starts faster.
 """
 
 from __future__ import annotations
@@ -20,7 +22,10 @@ SEALED_OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + 16
 
 KEY_BYTES: Final = (16, 24, 32)
 KEYS_MAX = 16
-"""The most keys in a keyring. It bounds the work for a packet that cannot be decrypted, as every key is tried."""
+"""The maximum number of keys in a keyring.
+
+Every key is tried on a packet that cannot be decrypted, so this limits the work that such a packet causes.
+"""
 
 _PADDED = 0
 _UNPADDED = 1
@@ -87,7 +92,7 @@ class Keyring:
         return bytes((_UNPADDED,)) + nonce + self._ciphers[0].encrypt(nonce, plain, associated)
 
     def open(self, sealed: bytes, *, associated: bytes = b"") -> bytes:
-        """Decrypt with whichever key fits. Raises ``BadPacket``."""
+        """Decrypt a message by trying each key of the keyring. Raises ``BadPacket`` if no key works."""
         version = sealed[0] if sealed else _UNPADDED
         if version > _UNPADDED:
             raise NotOurKey("the message is not encrypted, or has an unknown encryption version")

@@ -60,7 +60,9 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeyRequest(msgspec.Struct, frozen=True):
-    """The payload of a key query: the raw key to install, use or remove. It is empty for list-keys."""
+    """The payload of a query about encryption keys: the raw key to install, use or remove. It is empty for
+    list-keys.
+    """
 
     key: bytes = b""
 

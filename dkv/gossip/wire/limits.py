@@ -1,7 +1,7 @@
-"""The limits on what gossip receives and sends, with their reasons, and the exceptions for bad input.
+"""The size limits on what gossip receives and sends, with their reasons, and the exceptions for bad input.
 
-Anyone who reaches the port can send anything. So work and memory are bounded by these numbers and by the actual size of
-the input, never by a size that the input claims.
+Anyone who can reach the gossip port can send arbitrary data. So CPU time and memory are bounded by these limits and by
+the actual size of the input, never by a size that the input declares.
 
 An *agent* is HashiCorp's own Serf program. A *compound* is several messages in one datagram. A *push/pull* is an
 exchange of two members' whole states over TCP.
@@ -13,10 +13,10 @@ from typing import ClassVar
 
 
 class BadPacket(Exception):
-    """Received bytes that no well-behaved member sends.
+    """Raised for received bytes that no correctly working member would send.
 
-    The message gives the reason for the log, and never quotes received text. ``kind`` is the label under which the
-    packet is counted.
+    The error message gives the reason for the log, and never quotes received text. ``kind`` is the metrics label under
+    which the rejected packet is counted.
     """
 
     kind: ClassVar[str] = "malformed"
@@ -29,7 +29,7 @@ class WrongLabel(BadPacket):
 
 
 class NotOurKey(BadPacket):
-    """The packet's encryption does not match ours, its key is unknown, or it was damaged."""
+    """A packet cannot be decrypted: the sender's encryption setting differs, its key is unknown, or it is damaged."""
 
     kind = "encryption"
 
@@ -41,53 +41,84 @@ class TooMuch(BadPacket):
 
 
 class TooLarge(ValueError):
-    """An outgoing message exceeds what members accept. That need not be a bug: its size may depend on others' input."""
+    """An outgoing message is larger than other members accept.
+
+    This is not necessarily a bug, because the size of a message may depend on data received from others.
+    """
 
 
 # --- what is received -------------------------------------------------------------------------------------------------
 
 DATAGRAM_BYTES_MAX = 65_535
-"""The largest UDP payload. Serf's agents also accept any size, although they send at most 1,405 bytes."""
+"""The largest datagram accepted, which is large enough for any UDP payload.
+
+HashiCorp's Serf agents accept datagrams of any size too, although they send at most 1,405 bytes.
+"""
 
 UNWRAPPED_BYTES_MAX = 64 * 1024
-"""The size limit of one datagram after decompression, which is what it could hold uncompressed. Members fill packets to
-1,400 bytes before compressing, but LZW can expand 1,400 bytes to 400 KB.
+"""The maximum size of one datagram after decompression. It equals what a datagram can hold without compression.
+
+Members fill packets only to 1,400 bytes before compressing them. The limit is needed because LZW can expand 1,400
+received bytes to 400 KB.
 """
 
 WRAPS_MAX = 4
-"""How deeply compounds and compressions may be nested. Serf's agents nest two (a compressed compound)."""
+"""The maximum nesting depth of compound (multi-message) and compression wrappers in a datagram.
+
+HashiCorp's Serf agents use a depth of two: a compressed compound message.
+"""
 
 MESSAGES_MAX = 512
-"""The most messages in one datagram, valid or not: twice what a compound's one-byte count can express."""
+"""The maximum number of messages in one datagram, counting invalid ones.
+
+This is twice the number that the one-byte count of a compound (multi-message) packet can express.
+"""
 
 NODES_MAX = 16 * 1024
-"""The most members in one push/pull. Reading each takes 30 to 60 microseconds, and the sender may be anyone."""
+"""The maximum number of members in one exchange of whole states over TCP (a push/pull).
+
+Decoding takes 30 to 60 microseconds per member, and the sender is not trusted.
+"""
 
 STREAM_BYTES_MAX = 2 * 1024 * 1024
-"""The largest TCP message after decryption and decompression: ``NODES_MAX`` members of 100 bytes each. Newer agents
-accept 20 MiB, which would take Python half a minute to read.
+"""The maximum size of a TCP message after decryption and decompression.
+
+It has room for ``NODES_MAX`` members of 100 bytes each. Newer Serf agents accept 20 MiB, which Python would need half a
+minute to decode.
 """
 
 USER_STATE_BYTES_MAX = 1024 * 1024
-"""The limit for Serf's part of a push/pull, which has 20 bytes per member and 512 events of at most 512 bytes."""
+"""The maximum size of the Serf layer's state in an exchange of whole states (a push/pull).
+
+That state holds 20 bytes per member, and up to 512 user events of at most 512 bytes each.
+"""
 
 COMPRESSED_BYTES_MAX = 256 * 1024
-"""The size limit of a compressed TCP message, which takes half a second to decompress. Member entries compress at least
-four to one, so ten thousand members fit.
+"""The maximum size of a compressed TCP message. A message of this size takes half a second to decompress.
+
+Member entries compress by a factor of at least four, so ten thousand members fit.
 """
 
 STRUCT_BYTES_MAX = 64 * 1024
 """The largest struct in a TCP message (a member, a header, a ping), including unknown fields."""
 
 FIELDS_MAX = 32
-"""The most fields in a msgpack struct. The largest known struct has 11; the rest is room for newer versions."""
+"""The maximum number of fields in a msgpack struct.
+
+The largest known struct has 11 fields. The limit leaves room for fields that newer versions add.
+"""
 
 NAME_BYTES_MAX = 255
-"""The longest member name. Agents use the host name (at most 253 bytes); newer ones refuse more than 128."""
+"""The maximum length of a member name, in bytes.
+
+HashiCorp's Serf agents use their host name, which has at most 253 bytes. Newer agents reject names of more than 128
+bytes.
+"""
 
 META_ACCEPTED_BYTES_MAX = 1400
-"""The size limit of a member's received metadata. Agents accept any size, but metadata larger than a packet could never
-be passed on by gossip.
+"""The maximum size of the metadata (encoded tags) accepted from another member.
+
+HashiCorp's Serf agents accept any size, but metadata larger than a packet could never be forwarded by gossip.
 """
 
 TAGS_MAX = META_ACCEPTED_BYTES_MAX // 2
@@ -100,17 +131,26 @@ KEYS_LISTED_MAX = 64
 """The most keys in an answer to list-keys. An answer has at most 1,024 bytes, and a key takes 25 or more."""
 
 EVENTS_MAX = 4096
-"""The most Lamport times in a push/pull's event buffer, and the most events of one time. Serf's EventBuffer is 512 by
-default, but can be raised.
+"""The limit on the user events received in an exchange of whole states (a push/pull).
+
+It applies both to the number of distinct Lamport times and to the number of events per Lamport time. Serf's EventBuffer
+setting is 512 by default, but can be raised.
 """
 
 # --- what is sent -----------------------------------------------------------------------------------------------------
 
 PACKET_BYTES_MAX = 1400
-"""The largest packet sent (memberlist's UDPBufferSize). It fits an Ethernet frame under any usual tunnel."""
+"""The maximum size of a sent packet (memberlist's UDPBufferSize).
+
+Such a packet fits into an Ethernet frame even with the overhead of any common network tunnel.
+"""
 
 PARTS_MAX = 127
-"""The most parts of a compound. memberlist before 0.3.1 doubles the count in 8 bits, and misreads larger packets."""
+"""The maximum number of messages that are combined into one compound packet.
+
+memberlist before 0.3.1 multiplies the message count by two in an 8-bit integer, so it misreads packets with more
+messages.
+"""
 
 META_BYTES_MAX = 512
 """The limit for our own encoded tags (memberlist's MetaMaxSize)."""

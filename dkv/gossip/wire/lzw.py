@@ -1,7 +1,8 @@
 """LZW decompression as in Go's compress/lzw, which memberlist uses.
 
-The variant has the least significant bit first, 8-bit literals, and codes of 9 to 12 bits. The decoder limits its
-output, since one kilobyte can expand to hundreds. Serf's agents compress; dkv never does.
+This variant has the least significant bit first, 8-bit literals, and codes of 9 to 12 bits. The decoder limits its
+output, since one kilobyte can expand to hundreds of kilobytes. There is no encoder: HashiCorp's Serf agents compress
+their messages, but dkv never does.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _WIDTH_MAX = 12
 _CODE_MAX = (1 << _WIDTH_MAX) - 1
 
 _LITERALS = [bytes((byte,)) for byte in range(256)] + [b"", b""]
-"""The initial code table. Its last two entries hold the places of the clear and end codes, and are never read."""
+"""The initial LZW code table. The last two entries are placeholders for the clear and end codes, and are not read."""
 
 
 def lzw_decompress(data: bytes, bytes_max: int) -> bytes:

@@ -55,7 +55,7 @@ class MessageType(IntEnum):
 
 
 class Ping(msgspec.Struct, frozen=True, kw_only=True):
-    """A probe, ignored unless ``node`` is the receiver's name or empty. The ack goes to ``source``."""
+    """A liveness probe. The receiver sends an ack to ``source``, but only if ``node`` is its own name or is empty."""
 
     sequence: int
     node: str = ""
@@ -114,7 +114,7 @@ class Dead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class User(msgspec.Struct, frozen=True, kw_only=True):
-    """A payload that memberlist only carries: one of Serf's messages."""
+    """A message whose payload memberlist transports without interpreting it. The payload is a Serf message."""
 
     payload: bytes
 
@@ -239,7 +239,10 @@ def _read_error(fields: Fields) -> ErrorReply:
 
 
 def _read_source(fields: Fields) -> Address | None:
-    """Read the address to answer to. Unless both host and port are given, the datagram's source is used."""
+    """Read the reply address of a ping.
+
+    Returns None if the host or the port is missing. The reply then goes to the address that the datagram came from.
+    """
     if not fields["SourceAddr"].raw() or not fields["SourcePort"].integer(U16_MAX):
         return None
     return read_address(fields["SourceAddr"], fields["SourcePort"])
@@ -296,7 +299,7 @@ def _write_accusation(message: Suspect | Dead) -> dict[str, bytes]:
 
 
 def _source_fields(message: Ping | IndirectPing) -> dict[str, bytes]:
-    """Encode a ping's source fields. Unlike all other fields, they are omitted when empty."""
+    """Encode the fields that name a ping's sender. Unlike all other message fields, they are omitted when empty."""
     values: dict[str, bytes] = {}
     if message.source is not None:
         values["SourceAddr"] = pack_host(message.source)

@@ -1,12 +1,12 @@
 """Reads untrusted msgpack lazily, and writes msgpack as memberlist's Go codec does.
 
 Reading a map only records the offsets of its values. A value is decoded on request, as the type that its field must
-have, and all others are skipped without recursion. So nothing is allocated for a claimed size, and the cost is linear
-in the bytes. As in Go, nil and a missing field give the zero value.
+have. All other values are skipped without recursion. So no memory is allocated for a size that the input merely
+declares, and the cost is linear in the input size. As in Go, nil and a missing field give the zero value.
 
-The msgpack library is not used because it decodes everything first, which for a list of empty lists takes 60 bytes of
-memory per input byte, and because it cannot tell text from ``bin``. It is six times as fast, which does not matter at a
-few hundred messages per second.
+The ``msgpack`` library is not used, for two reasons. It decodes the whole input first, which for a list of empty lists
+takes 60 bytes of memory per input byte. It also cannot distinguish text from ``bin``. The library is six times as fast
+as this module, but that does not matter at a few hundred messages per second.
 """
 
 from __future__ import annotations
@@ -37,14 +37,17 @@ def _fixed_size(head: int) -> int:
 
 
 _STEP: Final = tuple(map(_fixed_size, range(256)))
-"""The size of a whole value by its first byte, or 0 where that byte alone does not determine the size."""
+"""Maps the first byte of a msgpack value to the value's total size, or to 0 if that byte does not determine it."""
 
 _TEXT: Final = {0xD9: 1, 0xDA: 2, 0xDB: 4}
 _BINARY: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 _SIZED: Final = {**_TEXT, **_BINARY}
 _ARRAY: Final = {0xDC: 2, 0xDD: 4}
 _MAP: Final = {0xDE: 2, 0xDF: 4}
-"""These five tables map a value's first byte to the width of the length field that follows it."""
+"""Maps the first byte of a msgpack map to the width, in bytes, of the length field that follows.
+
+The four tables above do the same for text, binary data, both of those together, and arrays.
+"""
 
 _NUMBER: Final = {
     0xCC: struct.Struct(">B"),
@@ -80,9 +83,9 @@ def skim(data: bytes | bytearray, offset: int, pending: int) -> tuple[int, int]:
 
 
 def _extent(data: bytes | bytearray, offset: int) -> tuple[int, int]:
-    """Return the size of the value at ``offset`` and its number of children. For a container, the size is its header's.
+    """Return the size of the msgpack value at ``offset``, and the number of values nested directly in it.
 
-    Returns 0, 0 if the header is incomplete.
+    For an array or a map, the size covers only the header. Returns 0, 0 if the header is incomplete.
     """
     head = data[offset]
     if 0x80 <= head <= 0x8F:
@@ -115,14 +118,17 @@ def shown(data: bytes) -> str:
 
 
 def value_at(data: bytes, offset: int, name: str) -> Value:
-    """Return the value at ``offset``, called ``name`` in errors. Trailing bytes are ignored, as Serf's agents do."""
+    """Return the undecoded msgpack value at ``offset``. ``name`` is what error messages call the value.
+
+    Bytes after the value are ignored, as they are by HashiCorp's Serf agents.
+    """
     if offset >= len(data):
         raise BadPacket(_TOO_SHORT)
     return Value(data, offset, name)
 
 
 def fields_of(data: bytes, offset: int = 0) -> Fields:
-    """Index the struct that begins at ``offset``."""
+    """Locate the fields of the msgpack struct at ``offset``, so that they can be looked up by name."""
     return value_at(data, offset, "the message").fields()
 
 
@@ -145,7 +151,10 @@ class Value:
         return head & 0xF0 == 0x90 or head in _ARRAY
 
     def integer(self, maximum: int, minimum: int = 0) -> int:
-        """Read an integer within bounds; nil gives 0. Newer agents write some unsigned numbers as signed ones."""
+        """Read an integer between ``minimum`` and ``maximum``. A nil value gives 0.
+
+        Signed encodings are accepted, because newer Serf agents write some unsigned numbers as signed ones.
+        """
         head = self._data[self._offset]
         if head < 0x80:
             value = head
@@ -185,14 +194,18 @@ class Value:
         return None if self.is_nil() else self.raw()
 
     def text(self, bytes_max: int | None = None) -> str:
-        """Read UTF-8 text. ``bin`` is refused, as by Serf's agents, and so is invalid UTF-8, which is unusable."""
+        """Read the value as UTF-8 text of at most ``bytes_max`` bytes, or raise ``BadPacket``.
+
+        The msgpack type ``bin`` is rejected, as it is by HashiCorp's Serf agents. Invalid UTF-8 is rejected because it
+        cannot be used as text.
+        """
         try:
             return self._text(bytes_max).decode()
         except UnicodeDecodeError:
             raise BadPacket(f"{self._name} is not UTF-8") from None
 
     def shown_text(self) -> str:
-        """Read text that is only shown or compared, replacing what is invalid or unprintable."""
+        """Read text that will only be displayed or compared. Invalid and unprintable characters are replaced."""
         return shown(self._text(None))
 
     def _text(self, bytes_max: int | None) -> bytes:
@@ -204,7 +217,7 @@ class Value:
         return data
 
     def array(self, length_max: int) -> list[Value]:
-        """Read an array's elements; nil gives none."""
+        """Return the elements of a msgpack array, still undecoded. A nil value gives an empty list."""
         count, offset = self._container(0x90, _ARRAY, "a list", length_max)
         elements = []
         for _ in range(count):
@@ -213,7 +226,7 @@ class Value:
         return elements
 
     def mapping(self, length_max: int) -> list[tuple[Value, Value]]:
-        """Read a map's keys and values in the order sent; nil gives none."""
+        """Return the (key, value) pairs of a msgpack map, in the order sent. A nil value gives an empty list."""
         count, offset = self._container(0x80, _MAP, "a map", length_max)
         pairs = []
         for _ in range(count):
@@ -224,7 +237,7 @@ class Value:
         return pairs
 
     def fields(self) -> Fields:
-        """Index a struct; nil gives one in which every field has its zero value."""
+        """Locate the fields of this struct for look-up by name. For a nil value, every field has its zero value."""
         count, offset = self._container(0x80, _MAP, "a map", FIELDS_MAX)
         data = self._data
         size = len(self._data)
@@ -287,7 +300,9 @@ class Fields:
         self.end = end
 
     def __getitem__(self, name: str) -> Value:
-        """Return a field's value, or nil if it was not sent. Of duplicate fields the last counts, as in Go."""
+        """Return a field's value, or nil if it was not sent. If a field occurs twice, the last one is used,
+        as in Go.
+        """
         offset = self._index.get(name.encode())
         return Value(_NIL, 0, name) if offset is None else Value(self._data, offset, name)
 
@@ -349,5 +364,9 @@ def mapping(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def fields(values: Mapping[str, bytes]) -> bytes:
-    """Encode a struct from its encoded values. Names must be under 32 bytes, where old and new msgpack agree."""
+    """Encode a struct from field names and already encoded values.
+
+    Each name must be shorter than 32 bytes, because only such strings have the same encoding in the old and the current
+    msgpack specification.
+    """
     return msgspec.msgpack.encode({name: msgspec.Raw(values[name]) for name in sorted(values)})

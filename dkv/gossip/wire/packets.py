@@ -55,7 +55,9 @@ class Envelope(msgspec.Struct, frozen=True):
         assert len(self.label) <= _LABEL_BYTES_MAX, f"a label of {len(self.label)} bytes"
 
     def room_bytes(self) -> int:
-        """Return the bytes that a packet has for a compound's parts, including their ``PART_OVERHEAD_BYTES``."""
+        """Return how many bytes of messages fit into one packet. Each message also uses ``PART_OVERHEAD_BYTES`` of
+        these.
+        """
         label_bytes = 2 + len(self.label) if self.label else 0
         return PACKET_BYTES_MAX - _COMPOUND_HEADER_BYTES - label_bytes - (SEALED_OVERHEAD_BYTES if self.keyring else 0)
 
@@ -101,7 +103,11 @@ def decode_packet(data: bytes, envelope: Envelope = PLAIN) -> Packet:
 
 
 def compound(parts: Sequence[bytes]) -> bytes:
-    """Combine messages into a compound. Old Serf agents crash on an empty part, and misread more than ``PARTS_MAX``."""
+    """Combine encoded messages into one compound message.
+
+    No message may be empty, because that crashes old Serf agents. There may be at most ``PARTS_MAX`` messages, because
+    old agents misread larger compounds.
+    """
     assert 1 <= len(parts) <= PARTS_MAX, f"a compound of {len(parts)} parts"
     assert all(0 < len(part) <= U16_MAX for part in parts), "an empty part in a compound, or one larger than a packet"
     head = bytes((MessageType.COMPOUND, len(parts)))
@@ -143,7 +149,7 @@ def _checked(data: bytes) -> bytes:
 
 
 class _Unwrapping:
-    """Unpacks one datagram, within its budget of bytes, messages and depth."""
+    """Unpacks the messages of one datagram, and enforces the limits on total size, message count and nesting depth."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []

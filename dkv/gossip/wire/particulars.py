@@ -40,8 +40,9 @@ class Versions(NamedTuple):
 
 
 OUR_VERSIONS: Final = Versions(1, 5, 2, 2, 5, 5)
-"""The protocol versions that we announce, the same as Serf's agents. With any others, exchanges of state (push/pull)
-would sooner or later fail for the whole cluster.
+"""The protocol versions that dkv announces, which are the same as those of HashiCorp's Serf agents.
+
+With any other values, the exchanges of state (push/pulls) would eventually fail in the whole cluster.
 """
 
 
@@ -62,7 +63,7 @@ def read_name_or_nothing(value: Value) -> str:
 
 
 def read_address(host: Value, port: Value) -> Address:
-    """Read an IPv4 or IPv6 address and a port. To Serf's agents, port 0 means the receiver's own port."""
+    """Read an IPv4 or IPv6 address and a port. Serf agents interpret port 0 as "the same port as the receiver's"."""
     data = host.raw()
     if len(data) == 4:
         return Address(".".join(map(str, data)), port.integer(U16_MAX))

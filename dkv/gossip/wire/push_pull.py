@@ -1,10 +1,10 @@
 """Encodes and decodes a *push/pull* message, by which two members exchange their whole states over TCP.
 
-It holds the sender's member table, followed by Serf's state (the *user state*). The format is ``06 | struct(Join,
-Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without a total length.
+The message holds the sender's member table, followed by Serf's state (the *user state*). The format is ``06 |
+struct(Join, Nodes, UserStateLen) | Nodes structs | UserStateLen bytes``, without a total length.
 
-Invalid entries, in either part, are skipped and counted. Otherwise one bad entry, which old Serf agents pass on
-forever, would break all exchanges.
+Invalid entries, in the member table or in Serf's state, are skipped and counted. Old Serf agents keep forwarding a bad
+entry forever, so rejecting the whole message would break all exchanges.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class State(IntEnum):
 
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
-    """One member's entry in a push/pull. On the wire, ``node`` is called Name."""
+    """One member's entry in the member table that peers exchange. The field ``node`` is called Name on the wire."""
 
     incarnation: int
     node: str
@@ -92,7 +92,11 @@ def encode(exchange: PushPull) -> bytes:
 
 
 def read_header(fields: Fields) -> Header:
-    """Read the header. Raises ``BadPacket`` if it announces more than the limits, before any of that is read."""
+    """Read the header of a push/pull (state exchange) message.
+
+    Raises ``BadPacket`` if the header declares more members or a larger user state than the limits allow. So an
+    oversized message is rejected before its body is read.
+    """
     return Header(
         join=fields["Join"].boolean(),
         nodes=fields["Nodes"].integer(NODES_MAX),
@@ -160,10 +164,10 @@ class SerfState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def encode_state(state: SerfState, *, ring_slots: int = 0) -> bytes:
-    """Encode Serf's state as the user state of a push/pull.
+    """Encode the Serf layer's state for an exchange of whole states (the *user state* of a push/pull).
 
-    With ``ring_slots``, the events are laid out as Serf's agents do it: in a ring buffer of that size, indexed by
-    Lamport time. Otherwise they are a plain list, which agents accept as well.
+    With ``ring_slots``, the user events are laid out as HashiCorp's Serf agents do it: in a ring buffer of that size,
+    indexed by Lamport time. Otherwise they are a plain list, which those agents accept as well.
     """
     slots = [_pack_events(each) for each in state.events]
     if ring_slots:

@@ -30,7 +30,7 @@ from dkv.gossip.wire.particulars import (
 _NODE = 0
 """The first byte of a query's encoded filter that selects members by name."""
 _TAG = 1
-"""The first byte of a filter that selects them by tag."""
+"""The first byte of a query's encoded filter that selects members by tag."""
 
 
 class NodeFilter(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ class TagFilter(msgspec.Struct, frozen=True):
 
 
 class UnknownFilter(msgspec.Struct, frozen=True):
-    """A filter from a later version of Serf, kept as bytes. No member passes it."""
+    """A query filter of a type that only a later version of Serf knows. It is kept as bytes, and matches no member."""
 
     data: bytes
 
@@ -103,7 +103,7 @@ class QueryFlag(IntFlag):
     ACK = 1
     """Receivers acknowledge the query at once."""
     NO_BROADCAST = 2
-    """Receivers do not gossip the query on."""
+    """The members that receive the query do not broadcast it further."""
 
 
 RESPONSE_ACK: Final = 1
@@ -118,7 +118,10 @@ class JoinIntent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LeaveIntent(msgspec.Struct, frozen=True, kw_only=True):
-    """An announcement, by ``node`` or an operator, that ``node`` leaves. ``prune`` also drops it from the list."""
+    """An announcement that ``node`` is leaving the cluster, made by that member itself or by an operator.
+
+    With ``prune``, receivers also remove the member from their member lists.
+    """
 
     ltime: int
     node: str
@@ -126,7 +129,7 @@ class LeaveIntent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
-    """An operator's broadcast to all members. With ``coalesce``, only the newest event of a name matters."""
+    """An event that an operator broadcasts to all members. With ``coalesce``, only the newest of each name matters."""
 
     ltime: int
     name: str

@@ -33,17 +33,22 @@ from dkv.gossip.wire.packets import PLAIN, Envelope, decompress, label_header
 from dkv.gossip.wire.push_pull import NodeState, PushPull
 
 StreamMessage = Ping | Ack | PushPull | User | ErrorReply
-"""The messages of a TCP connection. ``ErrorReply`` is always an answer. ``User`` is a request that Serf's agents never
-send.
+"""The messages that can be sent over a gossip TCP connection.
+
+``ErrorReply`` is only sent as an answer. ``User`` is a valid request, although HashiCorp's Serf agents never send it
+over TCP.
 """
 
 NOT_ENCRYPTED: Final = "Encryption is configured but remote state is not encrypted"
 NOT_DECRYPTABLE: Final = "Remote state is encrypted and encryption is not configured"
-"""Two error messages in Serf's wording, suitable for an ``ErrorReply``."""
+"""Serf's error text, for an ``ErrorReply``, when a member without a keyring receives an encrypted message.
+
+``NOT_ENCRYPTED`` above is Serf's text for the opposite case.
+"""
 
 _FRAME = struct.Struct(">BI")
 _BUFFER_BYTES_MAX = STREAM_BYTES_MAX + 512
-"""The most bytes buffered: a message with its label (257 bytes), its frame and the overhead of encryption."""
+"""The size limit of a TCP read buffer: the largest message plus its label (257 bytes), framing and encryption."""
 
 T = TypeVar("T")
 Reading = Generator[None, None, T]
@@ -63,7 +68,7 @@ def encode_stream(message: StreamMessage, envelope: Envelope = PLAIN, *, diallin
 
 
 def wrap_stream(data: bytes, envelope: Envelope, *, dialling: bool, nonce: bytes) -> bytes:
-    """Encrypt and label an encoded message, as far as the envelope asks for that."""
+    """Encrypt an encoded message if ``envelope`` has a keyring, and put the cluster's label before a request."""
     if envelope.keyring is not None:
         frame = _FRAME.pack(MessageType.ENCRYPT, len(data) + SEALED_OVERHEAD_BYTES)
         data = frame + envelope.keyring.seal(data, nonce=nonce, associated=frame + envelope.label)
@@ -71,7 +76,10 @@ def wrap_stream(data: bytes, envelope: Envelope, *, dialling: bool, nonce: bytes
 
 
 class StreamReader:
-    """Parses one TCP message incrementally. With ``dialling``, this side connected and so reads the answer."""
+    """Parses one TCP message incrementally.
+
+    Set ``dialling`` on the side that opened the connection, which reads the answer. The other side reads the request.
+    """
 
     def __init__(self, envelope: Envelope = PLAIN, *, dialling: bool) -> None:
         self._buffer = _Buffer()
@@ -210,7 +218,7 @@ def _read_push_pull(buffer: _Buffer) -> Reading[PushPull]:
 
 
 def _read_complete(reading: Reading[StreamMessage]) -> StreamMessage:
-    """Run a parser on input that cannot grow. Raises ``BadPacket`` if the parser needs more."""
+    """Run a parser generator on input that is already complete. Raises ``BadPacket`` if it asks for more bytes."""
     try:
         next(reading)
     except StopIteration as done:

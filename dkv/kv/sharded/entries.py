@@ -1,8 +1,8 @@
 """The log entries of two-phase commit and of slot moves (*steps*), and the state that a group keeps for them.
 
-``dkv.sharding`` proposes the steps, and ``state`` applies them. A step is the value of one command (``Op.SHARD``). A
-*slot* is a hash class of keys, and the unit that moves between Raft groups. Every step is safe to repeat and to apply
-late, so any node can finish what a dead node began.
+``dkv.sharding`` proposes the steps, and the module ``state`` applies them. A step is the value of one command
+(``Op.SHARD``). A *slot* is a hash class of keys, and the unit that moves between Raft groups. Every step is safe to
+repeat and to apply late, so any node can finish a transaction or a move that a dead node started.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Begin(_Stored, frozen=True, tag=1):
-    """The step that begins sharding. The home group (group 1), the only one so far, then owns all slots."""
+    """The log command that turns sharding on. Group 1 (the *home* group), the only group so far, then owns
+    all slots.
+    """
 
 
 # Transactions over several groups
@@ -47,8 +49,9 @@ class TxnId(_Stored, frozen=True):
 
 
 class Anchor(_Stored, frozen=True):
-    """The idempotency id and fingerprint of a whole transaction. Only one of the transaction's groups, the one whose
-    ``Part`` has the anchor, stores them with the answer.
+    """The idempotency id and fingerprint of a transaction that spans several Raft groups.
+
+    Only one of those groups stores the id and the transaction's result: the group whose ``Part`` contains this object.
     """
 
     id: Id | MarkedId
@@ -56,9 +59,10 @@ class Anchor(_Stored, frozen=True):
 
 
 class Part(_Stored, frozen=True):
-    """One group's share of a request. Each comparison and command comes with its position in the whole request.
+    """The comparisons and commands of a multi-group request that one Raft group executes.
 
-    A part with ``held_keys`` or ``held_prefix`` is a read lock, which only keeps those keys from changing.
+    Each comes with its position in the whole request. A part with ``held_keys`` or ``held_prefix`` is a read lock: it
+    only prevents those keys from changing.
     """
 
     compares: list[tuple[int, Compare]] = []
@@ -83,27 +87,30 @@ class Part(_Stored, frozen=True):
 
 
 class VoteKind(IntEnum):
-    """How a group voted on a transaction. A vote never changes, but is forgotten once all groups have finished."""
+    """How a Raft group voted in a two-phase commit.
+
+    A vote never changes. It is forgotten once all groups have finished the transaction.
+    """
 
     READY = 0
     BLOCKED = 1
     """Another transaction holds the keys, or this transaction was aborted before its ``Prepare`` arrived."""
     ELSEWHERE = 2
-    """A slot of the transaction has moved, or is moving."""
+    """A key of the transaction is in a slot that has moved, or is moving, to another Raft group."""
     FORGOTTEN = 3
     """The transaction is so old that the group may have forgotten voting on it (see ``dkv.kv.sharded.prepared``)."""
 
 
 class Vote(_Stored, frozen=True):
-    """A group's vote on a transaction, with all that the verdict depends on.
+    """A Raft group's vote in a two-phase commit, with all the data needed to decide the transaction's outcome.
 
     - ``failure``: the result for the first comparison that fails in this group.
-    - ``is_final``: the transaction has no else branch, so a failure is its answer.
-    - ``is_anchor``: this group remembers the transaction's idempotency id.
-    - ``earlier``: the stored answer, if the transaction has run before under that id. It is the result ``MARK_EXPIRED``
-      if the request is so old that the group may have forgotten its id, or the id of one of its commands.
-    - ``slots``: for the deletion of a prefix, how many slots this group owns.
-    - ``floor``: with ``FORGOTTEN``, the highest ``TxnId.number`` of this coordinator that the group refuses.
+    - ``is_final``: the transaction has no else branch, so ``failure`` becomes its result.
+    - ``is_anchor``: this group is the one that stores the transaction's idempotency id.
+    - ``earlier``: the stored result, if the transaction has run before under that id. It is ``MARK_EXPIRED`` if the
+      request is so old that the group may have forgotten the id of the request or of one of its commands.
+    - ``slots``: for a prefix deletion, the number of slots that this group owns.
+    - ``floor``: with the vote ``FORGOTTEN``, the highest ``TxnId.number`` of this coordinator that the group refuses.
     """
 
     kind: VoteKind
@@ -114,7 +121,7 @@ class Vote(_Stored, frozen=True):
     slots: int | None = None
     floor: int = 0
     cleared: int = 0
-    """Deletions of prefixes have serial numbers. This is that of the last one in which this group took part."""
+    """The serial number of the last prefix deletion in which this Raft group took part."""
 
 
 class Branch(IntEnum):
@@ -126,19 +133,23 @@ class Branch(IntEnum):
 
 
 class Verdict(_Stored, frozen=True):
-    """The outcome of a transaction. ``answer`` is the client's result, if that does not come from the commands."""
+    """The outcome of a transaction over several Raft groups.
+
+    ``answer`` is set if the client's result is already decided, and is not built from the results of the commands.
+    """
 
     branch: Branch
     answer: Result | None = None
     cleared: int = 0
-    """The serial number of a prefix's deletion. By it a watch recognises the deletion in each group's history."""
+    """The serial number of a prefix deletion. A watch uses it to identify the same deletion in each group's history."""
 
 
 class Prepare(_Stored, frozen=True, tag=2):
-    """Phase one: lock the part's keys and vote.
+    """Phase one of two-phase commit: the group locks the keys of its part of the transaction, and votes.
 
-    If the keys are locked and ``is_patient`` is set, the group does not vote, and the coordinator asks again.
-    ``forget`` does the work of a ``Forget`` for earlier transactions, which saves an entry.
+    If another transaction has locked the keys and ``is_patient`` is set, the group does not vote, and the coordinator
+    retries. ``forget`` lists earlier, finished transactions that the group may forget, which saves a separate
+    ``Forget`` log entry.
     """
 
     txn: TxnId
@@ -149,8 +160,9 @@ class Prepare(_Stored, frozen=True, tag=2):
 
 
 class Resolve(_Stored, frozen=True, tag=3):
-    """Ask for the group's vote, in order to finish a transaction whose outcome is in doubt. A group that has not voted
-    yet votes against.
+    """Asks a Raft group for its vote, in order to finish a two-phase commit whose outcome is unknown.
+
+    A group that has not voted yet now votes to abort.
     """
 
     txn: TxnId
@@ -158,9 +170,10 @@ class Resolve(_Stored, frozen=True, tag=3):
 
 
 class Finish(_Stored, frozen=True, tag=4):
-    """Phase two: run the verdict's branch and unlock.
+    """Phase two of two-phase commit: the group runs the branch that the verdict selects, and unlocks the keys.
 
-    The group with the anchor finishes last, and gets the other groups' results in ``others``.
+    The group that stores the transaction's idempotency id finishes last. It receives the other groups' results in
+    ``others``.
     """
 
     txn: TxnId
@@ -169,17 +182,17 @@ class Finish(_Stored, frozen=True, tag=4):
 
 
 class Forget(_Stored, frozen=True, tag=5):
-    """Forget these transactions, which all of their groups have finished."""
+    """Tells a Raft group to drop its records of these transactions, because all their groups have finished them."""
 
     txns: list[TxnId]
 
 
 class Record(_Stored, frozen=True):
-    """What a group remembers of one transaction.
+    """The state that a Raft group keeps for one two-phase commit.
 
-    ``part`` is set while the group holds keys for the transaction. During that time ``results`` matters only for a
-    retried request: it has the stored answers of the commands (those with a ``MarkedId``) that an earlier attempt has
-    run. After the finish ``results`` has the part's results.
+    ``part`` is set while the group holds locks on the transaction's keys. During that time ``results`` matters only for
+    a retried request: it holds the stored results of those commands with a ``MarkedId`` that an earlier attempt already
+    ran. Once the transaction has finished, ``results`` holds the results of this group's commands.
     """
 
     txn: TxnId
@@ -188,18 +201,21 @@ class Record(_Stored, frozen=True):
     part: Part | None = None
     results: Placed = []
     verdict: Verdict | None = None
-    """Set once the transaction has finished here. ``dkv recover`` needs it when the votes of other groups are lost."""
+    """The transaction's outcome, set once it has finished in this group.
+
+    ``dkv recover`` needs it when the votes of the other groups are lost.
+    """
 
 
 # Moves of slots. Moves are numbered by their epoch, and a cluster makes one at a time.
 
 
 class CopyProgress(_Stored, frozen=True):
-    """How much of a move the target has received.
+    """How much data the target group of a slot move has received from the source group.
 
-    The target has the rows up to the key ``after`` (None: all rows), the idempotency ids up to the entry ``ids_index``,
-    and the keys that changed during the move up to the change numbered ``change``. ``revision`` is the source's
-    revision when it made the last copy.
+    The target has the rows up to the key ``after``, or all rows if that is None. It has the idempotency ids up to the
+    source's log index ``ids_index``. Keys that changed during the move are numbered, and the target has those up to the
+    number ``change``. ``revision`` is the source's revision when it made the most recent ``Copy``.
     """
 
     after: str | None = ""
@@ -209,7 +225,7 @@ class CopyProgress(_Stored, frozen=True):
 
 
 class Leave(_Stored, frozen=True, tag=6):
-    """Begin a move at the source, which from now on notes which keys of these slots change."""
+    """Starts a slot move in the source Raft group, which from now on records which keys of these slots change."""
 
     epoch: int
     slots: list[int]
@@ -217,9 +233,9 @@ class Leave(_Stored, frozen=True, tag=6):
 
 
 class Arrive(_Stored, frozen=True, tag=7):
-    """Begin a move at the target, which accepts copies from now on.
+    """Starts a slot move in the target Raft group, which from now on accepts ``Copy`` steps with the slots' data.
 
-    The answer is the target's ``CopyProgress``, or None once it owns the slots.
+    The result is the target's ``CopyProgress``, or None once the target owns the slots.
     """
 
     epoch: int
@@ -228,11 +244,11 @@ class Arrive(_Stored, frozen=True, tag=7):
 
 
 class Copy(_Stored, frozen=True, tag=8):
-    """Rows and idempotency ids for the target of a move. The answer is the same as for ``Arrive``.
+    """A portion of rows and idempotency ids for the target Raft group of a slot move.
 
-    The copy applies only if the target's progress is ``since``, and advances it to ``until``. A row's ``expires_ms`` is
-    the time that it has left, and a row of None means that the key was removed. With the last copy the target owns the
-    slots.
+    It is applied only if the target's progress equals ``since``, and it advances the progress to ``until``. In
+    ``rows``, ``expires_ms`` is the remaining time to live, and a row of None means that the key was removed. After the
+    last copy the target owns the slots. The result is the target's ``CopyProgress``, or None once it owns the slots.
     """
 
     epoch: int
@@ -244,11 +260,11 @@ class Copy(_Stored, frozen=True, tag=8):
 
 
 class MarkedCopy(Copy, frozen=True, tag=11):
-    """A ``Copy`` with more of the source's idempotency table, which the target needs to recognise retries.
+    """A ``Copy`` with extra data from the source's idempotency table, which the target needs to recognise retries.
 
-    ``runs`` has the packed answers of batches. A *mark* is a timestamp that dates a client's call: ``floor`` is the
-    greatest mark that the source has forgotten, and ``newest_mark`` the greatest that it has held. ``reach_ms`` says
-    for how long back it has forgotten no id.
+    ``runs`` holds the packed results of batches. A *mark* is the timestamp of a client's call. ``floor`` is the
+    greatest mark of any id that the source has forgotten, and ``newest_mark`` is the greatest mark that it has stored.
+    The source has forgotten no id that is younger than ``reach_ms``.
     """
 
     runs: list[Run]
@@ -258,20 +274,26 @@ class MarkedCopy(Copy, frozen=True, tag=11):
 
 
 class TransientCopy(MarkedCopy, frozen=True, tag=12):
-    """A ``MarkedCopy`` from a source that has forgotten ids which nodes made, up to the mark ``transient_floor``."""
+    """A ``MarkedCopy`` from a source group that has forgotten idempotency ids of forwarded writes.
+
+    Those ids are made by nodes, not by clients. ``transient_floor`` is the greatest call timestamp (*mark*) among the
+    forgotten ones.
+    """
 
     transient_floor: int
 
 
 class Freeze(_Stored, frozen=True, tag=9):
-    """The source gives up the slots. From here on the move cannot be undone."""
+    """The step of a slot move at which the source group stops serving the slots. After it, the move cannot be
+    undone.
+    """
 
     epoch: int
     slots: list[int]
 
 
 class Drop(_Stored, frozen=True, tag=10):
-    """The source removes its own copies of rows that the target has received."""
+    """The step of a slot move in which the source group deletes rows that the target group has received."""
 
     epoch: int
     keys: list[str]
@@ -279,7 +301,7 @@ class Drop(_Stored, frozen=True, tag=10):
 
 
 class Phase(IntEnum):
-    """The phase of the last move that a group took part in."""
+    """The phase of the most recent slot move that a Raft group took part in."""
 
     DONE = 0
     LEAVING = 1
@@ -288,10 +310,10 @@ class Phase(IntEnum):
 
 
 class Ownership(_Stored, frozen=True):
-    """Which slots a group owns, and the state of its last move.
+    """Which slots (hash classes of keys) a Raft group owns, and the state of its most recent slot move.
 
-    ``owned`` has a byte for each slot. A revision is an entry's index plus ``revision_offset``. The fields from
-    ``epoch`` to ``is_dropping`` describe the last move, in which the other group was ``partner``.
+    ``owned`` has one byte for each slot. A write's revision is its log index plus ``revision_offset``. The fields from
+    ``epoch`` to ``is_dropping`` describe the most recent move, and ``partner`` is the other group of that move.
     """
 
     owned: bytes = bytes(SLOTS)
@@ -302,7 +324,10 @@ class Ownership(_Stored, frozen=True):
     partner: int = 0
     cursor: CopyProgress = CopyProgress()
     is_dropping: bool = False
-    """Whether the source has begun to drop rows. Until then a frozen source still has all rows of the slots."""
+    """Whether the source group of a slot move has begun to delete the moved rows.
+
+    Until then the source still has all rows of the slots, even after it has stopped serving them.
+    """
     cleared: int = 0
     """The serial number of the last deletion of a prefix that the group took part in."""
 
@@ -325,10 +350,10 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 
 
 def command_of(step: Step) -> Command:
-    """Wrap a step in a command.
+    """Encode a step of a two-phase commit or a slot move as an ``Op.SHARD`` command.
 
-    When memory or disk is short, a ``Prepare`` may be refused if its commands add data. No other step may be, so the
-    others get a system key, which exempts a command from those checks.
+    When memory or disk space is low, a ``Prepare`` whose commands add data may be refused. All other steps must be
+    accepted. So their commands get a system key, which exempts them from the memory and disk checks.
     """
     grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))
@@ -345,9 +370,7 @@ def step_of(command: Command) -> Step:
 
 
 def needs(step: Step) -> KeySet | None:
-    """Return the keys or slots that no prepared transaction may hold when the step is applied, or None if there are
-    none.
-    """
+    """Return the keys or slots that must be free of transaction locks before this step can be applied, or None."""
     if isinstance(step, Prepare):
         return step.part.key_set()
     if isinstance(step, Freeze):

@@ -17,10 +17,11 @@ from dkv.slots import slot_of
 
 
 class KeySet(msgspec.Struct, frozen=True, gc=False):
-    """The keys that a request reads and writes.
+    """The keys that a request reads and writes, used to detect conflicts between requests.
 
-    All keys with ``prefix`` are read or, if ``clears`` is set, deleted. ``slots`` are about to leave the group. ``id``
-    is a transaction's idempotency id, which makes a second attempt wait until the first one's answer is remembered.
+    All keys with ``prefix`` are read, or deleted if ``clears`` is set. ``slots`` are slots that the request moves out
+    of the Raft group. ``id`` is a transaction's idempotency id. Requests with the same id conflict, so a retry waits
+    until the result of the first attempt is stored.
     """
 
     reads: frozenset[str] = frozenset()
@@ -54,7 +55,7 @@ NO_DELETION = KeySet(prefix=SYSTEM_PREFIX)
 
 
 def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> KeySet:
-    """The key set of a request. System keys and the names of locks belong to no slot, and are left out."""
+    """Return the keys that a request reads and writes. System keys and lock names are omitted, as they have no slot."""
     reads = {compare.key for compare in compares}
     writes = set()
     for command in commands:

@@ -1,11 +1,11 @@
 """One Raft group's side of a move of slots (hash classes of keys), and its record of which slots it owns.
 
-``state`` calls this module for each step of a move. Rows are copied while the source goes on serving, and the source's
-*journal* notes which keys change meanwhile. Then the source *freezes* (stops serving the slots), the last changes are
-copied, and the target owns the slots.
+The module ``state`` calls this module for each step of a move. Rows are copied while the source group keeps serving
+them, and the source's *journal* records which keys change meanwhile. Then the source *freezes* (stops serving the
+slots), the last changes are copied, and the target group owns the slots.
 
-Invariant: a slot has at most one owner, since only a frozen source makes the last copy. Readers and watchers never see
-rows of a slot that the group does not own.
+Invariant: a slot has at most one owner, because the source makes the last copy only after it has frozen. Readers and
+watchers never see rows of a slot that the group does not own.
 """
 
 from __future__ import annotations
@@ -39,22 +39,28 @@ from dkv.slots import slot_of
 
 COPY_ROWS_MAX: Final = 400
 COPY_BYTES_MAX: Final = 256 * 1024
-"""One copy or drop has at most ``COPY_ROWS_MAX`` rows and about ``COPY_BYTES_MAX``, and is applied in about 2 ms. The
-row that crosses the byte limit is still included.
+"""The approximate size limit of one step of a slot move that copies or deletes rows.
+
+The row that crosses this limit is still included. A step also has at most ``COPY_ROWS_MAX`` rows, and is applied in
+about 2 ms.
 """
 NAMES_MAX: Final = 4000
-"""The most keys or ids examined for one copy, including those of slots that stay. That takes about 2 ms."""
+"""The maximum number of keys or idempotency ids examined to build one ``Copy`` step of a slot move.
+
+The count includes those of slots that are not moving. Examining this many takes about 2 ms.
+"""
 POSTPONE_MS: Final = 1000
-"""Only a slot's owner lets a key expire. If a row's time is up in a group that does not own it, its expiry is postponed
-by this long.
+"""How long a Raft group postpones the expiry of a key whose slot it does not own, during a slot move.
+
+Only the group that owns a slot may let its keys expire.
 """
 
 
 class Migration:
-    """Applies the steps of a move to one group, and makes the copies if the group is the source.
+    """Applies the steps of a slot move to one Raft group. In the source group it also builds the ``Copy`` steps.
 
-    ``ownership`` and ``journal`` are replicated state. The journal maps a key to the number of its last change, oldest
-    first.
+    ``ownership`` and ``journal`` are replicated state. The journal lists the keys that changed during the move. It maps
+    each key to the sequence number of its last change, oldest first.
     """
 
     def __init__(self, rows: Rows, answered: IdempotencyTable, ownership: Ownership) -> None:
@@ -63,7 +69,9 @@ class Migration:
         self.journal: dict[str, int] = {}
         self._has_arrived = False
         self.barrier: Barrier | None = None
-        """The barrier to add to the history when the current entry ends."""
+        """The slot move marker (``Barrier``) to add to the change history at the end of the current log
+        entry, if any.
+        """
         self.set_ownership(ownership)
 
     def set_ownership(self, ownership: Ownership) -> None:
@@ -87,7 +95,9 @@ class Migration:
                 rows.postpone_expiry(key, clock_ms + POSTPONE_MS)
 
     def note(self, keys: Iterable[str]) -> None:
-        """Add changed keys to the journal, if their slots are moving."""
+        """Record that these keys changed, so that they are copied again. Keys whose slots are not moving are
+        ignored.
+        """
         for key in keys:
             if slot_of(key) in self.moving:
                 number = self.last_change + 1
@@ -95,10 +105,11 @@ class Migration:
                 self.journal[key] = number
 
     def close(self, index: int) -> None:
-        """End the entry at ``index``. If it applied a move's last copy, take ownership of the slots.
+        """Finish the log entry at ``index``. If it applied the last ``Copy`` of a slot move, take ownership of the
+        slots.
 
-        The slots are served from the next entry on, and ``revision_offset`` is raised so that the next entry's revision
-        is above all revisions of the arrived rows.
+        The slots are served from the next entry on. ``revision_offset`` is raised so that the next entry's revision is
+        greater than the revisions of all received rows.
         """
         if self._has_arrived:
             self._has_arrived = False
@@ -111,10 +122,11 @@ class Migration:
     # ---- steps
 
     def can_take(self, step: MoveStep, clock_ms: int) -> bool:
-        """Whether the step can be applied now.
+        """Return whether this step of a slot move can be applied now.
 
-        No move begins while a deleted prefix is pending, since the deletion would hide arriving rows. No freeze happens
-        while expired keys are due, since the freeze has to know every key that has expired.
+        A move cannot begin while rows of a deleted prefix are still being removed, because that deletion would hide the
+        arriving rows. A ``Freeze`` cannot be applied while expired keys are waiting to be removed, because all expiries
+        must be recorded before the source stops serving the slots.
         """
         if isinstance(step, Leave | Arrive):
             return not self._rows.deletions
@@ -122,7 +134,7 @@ class Migration:
         return not isinstance(step, Freeze) or due_ms is None or due_ms > clock_ms
 
     def take(self, step: MoveStep, clock_ms: int) -> CopyProgress | None:
-        """Apply a step, and return the progress if this group is a target that needs more copies.
+        """Apply a step of a slot move. Return the copy progress if this group is the target and still needs data.
 
         A repeated step, or a step of an earlier move, changes nothing.
         """
@@ -201,8 +213,10 @@ class Migration:
     def next_copy(
         self, since: CopyProgress, revision: int, clock_ms: int, bytes_max: int = COPY_BYTES_MAX
     ) -> tuple[Copy, bool]:
-        """Make the next copy for a target whose progress is ``since``. Also return whether that copy brings the target
-        up to date. Its rows end with the one that crosses ``bytes_max``.
+        """Build the next ``Copy`` step of a slot move, for a target group whose progress is ``since``.
+
+        Also returns whether this copy brings the target up to date. Rows are added until their size exceeds
+        ``bytes_max``; the row that exceeds it is included.
         """
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
@@ -251,10 +265,11 @@ class Migration:
         return rows
 
     def _leaving_answers(self, index: int) -> tuple[list[Answer], list[Run], int, bool]:
-        """Collect the moving slots' idempotency ids from whole entries after ``index``.
+        """Collect idempotency ids of the moving slots, from the log entries after ``index``. No entry is split.
 
-        Returns single answers, runs, the last entry covered, and whether all ids are covered with room to spare for
-        rows. An id from before the cluster was sharded belongs to every slot.
+        Returns four values: the unpacked answers, the packed runs of answers, the index of the last entry included, and
+        a flag. The flag is true if all ids were collected and the copy still has space for rows. An id from before the
+        cluster was sharded counts as belonging to every slot.
         """
         answers: list[Answer] = []
         runs: list[Run] = []
@@ -272,5 +287,7 @@ class Migration:
 
 
 def with_time_left(row: Row, clock_ms: int) -> Row:
-    """Make the row's ``expires_ms`` relative to now, because each group has a clock of its own."""
+    """Return the row with ``expires_ms`` converted to the remaining time to live, since each group has its
+    own clock.
+    """
     return replace(row, expires_ms=max(1, row.expires_ms - clock_ms)) if row.expires_ms else row

@@ -1,8 +1,8 @@
-"""One participant's side of two-phase commit: the group's votes, and the keys that it locks until the finish.
+"""A Raft group's role as a participant in two-phase commit: its votes, and the keys that it keeps locked.
 
-Invariant: a group votes once on a transaction. When the group forgets a transaction, it raises the *floor* of that
-transaction's coordinator, and refuses all of the coordinator's transactions with a number up to the floor. So a late
-prepare does no harm, and no clock is needed.
+Invariant: a group votes only once on a transaction. For each coordinator, the group keeps a *floor*: the highest number
+of any transaction of that coordinator that it has forgotten. It refuses all transactions of that coordinator whose
+number is at or below the floor. So a delayed ``Prepare`` does no harm, and no clock is needed.
 """
 
 from __future__ import annotations
@@ -16,15 +16,18 @@ from dkv.kv.sharded.entries import Placed, Record, TxnId, Verdict, Vote, VoteKin
 from dkv.kv.sharded.key_sets import KeySet
 
 KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
-"""The size limit of the values read by a finished transaction that the group keeps, in case the coordinator missed the
-answer and asks again. If the values are larger, a repeated answer has None in their place.
+"""The maximum size of the read values that a Raft group keeps after it has finished a transaction.
+
+They are kept in case the coordinator missed the result and asks again. If the values are larger, the repeated result
+has None in their place.
 """
 
 
 class Prepared:
-    """The transactions that a group has voted on and not yet forgotten.
+    """The two-phase commit transactions that a Raft group has voted on and not yet forgotten.
 
-    ``records`` and ``floors`` are replicated state. ``taken`` has the key set of each transaction that holds keys.
+    ``records`` and ``floors`` are replicated state. ``taken`` maps each transaction that currently locks keys to those
+    keys.
     """
 
     def __init__(self) -> None:
@@ -37,7 +40,9 @@ class Prepared:
         return any(map(key_set.meets, self.taken.values()))
 
     def vote_on(self, txn: TxnId) -> Vote | None:
-        """The group's vote, or None if it has not voted and still may."""
+        """Return this group's vote on the transaction, or None if the group has not voted yet and is still
+        allowed to.
+        """
         if (record := self.records.get(txn)) is not None:
             return record.vote
         floor = self.floors.get(txn.node, -1)
@@ -58,8 +63,10 @@ class Prepared:
         self._finished.append(record.txn)
 
     def close(self) -> None:
-        """Unlock the keys of the transactions that finished in this entry. That waits for the entry's end, because
-        another write of such a key in the same entry would get the same revision.
+        """Unlock the keys of the transactions that finished in the current log entry. Call this at the entry's end.
+
+        The keys are not unlocked earlier, because another write of such a key in the same entry would get the same
+        revision.
         """
         while self._finished:
             del self.taken[self._finished.pop()]

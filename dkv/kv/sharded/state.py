@@ -1,10 +1,11 @@
-"""The part of a group's state machine that exists only in a sharded cluster.
+"""The part of a Raft group's state machine that exists only in a sharded cluster.
 
-``KeyValue`` asks ``Shard`` whether a request may run, and hands it the steps of ``entries``.
+``KeyValue`` asks ``Shard`` whether a request may run, and passes it the steps of two-phase commits and slot moves (see
+``entries``).
 
 Invariant: the placement table, which maps slots (hash classes of keys) to groups, is used only for routing. Whether a
-group serves a key is decided here, when an entry is applied and when a read is answered. So a stale table costs another
-attempt, and never gives a wrong answer.
+group serves a key is decided here, when an entry is applied and when a read is answered. So an outdated table causes a
+retry, but never a wrong answer.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Machine(Protocol):
 
 
 class Shard:
-    """The slots that one group owns, and the keys that transactions hold in it."""
+    """The sharding state of one Raft group: the slots that it owns, and its keys that transactions have locked."""
 
     def __init__(self, rows: Rows, answered: IdempotencyTable) -> None:
         self._rows = rows
@@ -62,39 +63,47 @@ class Shard:
         return all([owned[slot_of(key)] or key < "\x01" for key in keys])  # noqa: C419 - faster for a single key
 
     def admits_all(self, commands: Sequence[Command]) -> bool:
-        """Whether a fast check admits the whole entry: each command is on a single key that this group owns, and no
-        transaction holds any keys. If not, use ``admits`` for each request.
+        """A fast check of whether all commands of a log entry may run in this Raft group.
+
+        It returns True if each command acts on a single key that this group owns, and no transaction has locked any
+        key. If it returns False, call ``admits`` for each request of the entry.
         """
         keys = [command.key for command in commands if command.op in KEYED]
         return len(keys) == len(commands) and not self.prepared.taken and self.owns(keys)
 
     def admits(self, commands: Sequence[Command]) -> bool:
-        """Whether a request can be applied now, as a whole. The deletion of a prefix never can: it needs all groups."""
+        """Return whether this Raft group may run all commands of one request now.
+
+        A plain prefix deletion is always refused, because it needs all groups.
+        """
         if any(command.op is Op.SHARD for command in commands):
             return len(commands) == 1  # A step must be alone, since it changes what later commands may do.
         key_set = key_set_of(commands)
         return not key_set.clears and self.owns(key_set.keys) and not self.prepared.blocks(key_set)
 
     def shows(self, keys: Sequence[str]) -> bool:
-        """Whether the keys can be read here now.
+        """Return whether this Raft group may serve a read of these keys now.
 
-        A key that a prepared transaction writes cannot be read, because another group may show that transaction
-        already.
+        The group must own the keys. Also, a key cannot be read while a prepared transaction is going to write it,
+        because another group may already show that transaction's writes.
         """
         return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(KeySet(frozenset(keys))))
 
     @property
     def visible(self) -> bytes:
-        """The slots whose rows a scan may show, as one byte per slot, 1 if this group owns it. Empty if no slots are
-        moving, which means that all rows may be shown.
+        """The slots whose rows a scan may show: one byte per slot, which is 1 if this group owns the slot.
+
+        The value is empty if no slots are moving. All rows may be shown then.
         """
         return self.migration.ownership.owned if self.migration.moving else b""
 
     # ---- time
 
     def pass_time(self, before_ms: int, clock_ms: int) -> None:
-        """Before the clock advances, postpone the expiry of keys that transactions hold, since the votes on these
-        transactions depend on the keys.
+        """Postpone the expiry of keys that prepared transactions have locked. Call this before the state's clock
+        advances.
+
+        Those keys must not expire, because the group's votes on the transactions depend on them.
         """
         for key_set in self.prepared.taken.values():
             for key in self._expiring_in(key_set, before_ms, clock_ms):
@@ -109,9 +118,9 @@ class Shard:
         return self._expiring(sorted(key_set.keys), after_ms, until_ms)
 
     def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
-        """Whether a key that ``is_meant`` accepts has expired in this time span without being swept.
+        """Return whether any key selected by ``is_meant`` expired in this time span and has not been removed yet.
 
-        Such an expiry is not in the history yet.
+        Such an expiry is not in the change history yet.
         """
         keys = filter(is_meant, self._rows.expiries.due(until_ms, EXPIRED_KEYS_MAX))
         return bool(self._expiring(keys, after_ms, until_ms))
@@ -123,7 +132,10 @@ class Shard:
     # ---- steps
 
     def take(self, command: Command, machine: Machine) -> Result:
-        """Apply a step, and return its answer as the result's value. Raises ``BadBatch``."""
+        """Apply a step of a two-phase commit or a slot move. The result's ``value`` holds the step's answer.
+
+        Raises ``BadBatch`` if the step cannot be decoded.
+        """
         answer: object = None
         match step := entries.step_of(command):
             case entries.Begin():
@@ -169,7 +181,7 @@ class Shard:
         return self.prepared.add(Record(step.txn, step.groups, vote, step.part, answered), key_set)
 
     def _earlier_result(self, anchor: Anchor | None, clock_ms: int) -> Result | None:
-        """The answer to give instead of running the command with this id and fingerprint, or None if it may run."""
+        """Look up an idempotency id. Return the result to use instead of running the command, or None if it may run."""
         if anchor is None:
             return None
         id = anchor.id
@@ -181,11 +193,13 @@ class Shard:
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
 
     def _answered_before(self, part: Part, clock_ms: int) -> tuple[Placed, Result | None]:
-        """Return the stored results of the part's commands that have a mark and have already run, and None.
+        """Look up the commands of ``part`` that have a ``MarkedId`` (an idempotency id with a call timestamp).
 
-        If a mark is so old that its id may have been forgotten, return no results and the refusal instead. Marks are
-        judged at the vote and not at the finish, because by then the idempotency table may have forgotten more, while
-        the other groups may already have committed.
+        Normally returns the stored results of the commands that have already run, and None. If a timestamp is so old
+        that its id may have been forgotten, returns an empty list and the ``MARK_EXPIRED`` result instead.
+
+        Timestamps are checked when the group votes, not when the transaction finishes. By then the idempotency table
+        may have forgotten more ids, and the other groups may already have committed.
         """
         answered: Placed = []
         for place, command in part.then:
@@ -198,13 +212,17 @@ class Shard:
         return answered, None
 
     def _without_mark(self, command: Command) -> Command:
-        """Strip the mark from the id of a command that the group has voted for, so that the mark cannot expire at the
-        finish. The idempotency table still notes the mark.
+        """Remove the call timestamp (*mark*) from the idempotency id of a command that the group has voted to commit.
+
+        Without the mark, the command cannot be refused as too old in phase two of the commit. The idempotency table
+        still records the mark.
         """
         return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
     def _result_of(self, command: Command, earlier: Result | None, machine: Machine) -> Result:
-        """Execute a command that the group has voted for, unless an earlier attempt got the result ``earlier``."""
+        """Execute a command in phase two of a commit. If an earlier attempt has run it, return that result
+        (``earlier``).
+        """
         if earlier is None:
             return machine.execute(self._without_mark(command))
         return transactions.repeated(earlier, command, machine.get)
@@ -248,8 +266,10 @@ class Shard:
     # ---- checkpoints
 
     def digest(self) -> int:
-        """Return what the shard adds to the state's digest (hash). A move's journal may be long, so only its size and
-        last number count.
+        """Return the contribution of the sharding state to the state's hash.
+
+        The list of keys changed during a slot move may be long, so only its length and its last sequence number are
+        hashed.
         """
         migration = self.migration
         prepared = self.prepared

@@ -1,8 +1,9 @@
-"""Divides a request among groups, and combines their votes and results.
+"""Divides a request among Raft groups, and combines their votes and results.
 
-The coordinator of two-phase commit calls these functions, and so does any node that finishes an abandoned transaction.
-A transaction over several groups is committed as soon as all of them have voted for it. No node makes a decision: the
-verdict follows from the votes, so every node that collects them reaches the same one.
+The coordinator of a two-phase commit calls these functions, and so does any node that finishes an abandoned
+transaction. A transaction over several groups is committed as soon as all of them have voted for it. There is no
+separate commit decision. The outcome is computed from the votes, so every node that collects them gets the same
+outcome.
 """
 
 from __future__ import annotations
@@ -54,16 +55,17 @@ def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int,
 
 
 def slotted_fingerprint(command: Command) -> bytes:
-    """Return the command's fingerprint in a sharded cluster, which has one more byte: the command's ``anchor_slot``.
+    """Return the fingerprint (hash) of a command for a sharded cluster, with its ``anchor_slot`` appended as one byte.
 
-    When that slot moves to another group, the byte shows that the command's idempotency id has to move with it.
+    When that slot moves to another Raft group, this byte shows that the command's idempotency id has to move too.
     """
     return fingerprint(command) + bytes((anchor_slot(command),))
 
 
 def verdict_of(votes: Collection[Vote]) -> Verdict:
-    """Return the verdict that follows from the votes. ``votes`` must include every group's, unless one of them is
-    against.
+    """Compute the outcome of a two-phase commit from the groups' votes.
+
+    ``votes`` must include the vote of every group, or else at least one vote to abort.
     """
     if any(vote.kind is not VoteKind.READY for vote in votes):
         return Verdict(Branch.NONE)
@@ -96,7 +98,7 @@ def without_values(placed: Placed) -> Placed:
 
 
 def combined_result(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
-    """Combine the groups' results of a transaction or a prefix deletion into the result that one group would give."""
+    """Combine several groups' results of a transaction or prefix deletion into the result of an unsharded cluster."""
     if verdict.answer is not None:
         return verdict.answer
     results = in_order(placed)

@@ -41,12 +41,16 @@ from dkv.runtime.files import OS_FILES, Files
 MAGIC = b"dkv-ckpt"
 FORMAT = 1
 FORMAT_OF_SEED = 2
-"""The format of a *seed*: the first checkpoint of a restored cluster, whose blocks older versions cannot load. Its hash
-is XXH3, because BLAKE2b, the hash of ``FORMAT``, would take as long as all the rest of a restore.
+"""The file format of a *seed*, which is the first checkpoint of a cluster that was restored from a backup.
+
+Older versions cannot load a seed's blocks. This format hashes with XXH3, because BLAKE2b, the hash of ``FORMAT``, would
+take as long as all the rest of a restore.
 """
 RECORD_BYTES_MAX = 16 * 1024 * 1024
-"""The size limit of a record. Blocks are meant to have 128 KiB, and a header holds two entries of at most 4 MiB. A
-length beyond four times that is garbage, and is refused before memory is allocated for it.
+"""The size limit of a record in a checkpoint file.
+
+Blocks are meant to have 128 KiB, and a header holds two entries of at most 4 MiB each. A length above four times 4 MiB
+is garbage, and is refused before memory is allocated for it.
 """
 
 PROLOGUE = struct.Struct("<8sI")
@@ -157,10 +161,10 @@ def encode_start(header: CheckpointHeader, file_format: int = FORMAT) -> bytes:
 
 
 def check_prologue(data: bytes) -> int:
-    """Return the file's format, or raise ``CheckpointCorrupt``.
+    """Return the file's format number, or raise ``CheckpointCorrupt``.
 
     An unknown newer format is treated as corruption. A checkpoint that really is newer comes with a log in a newer
-    format, and the node refuses that log before it gets here.
+    format, and the node refuses that log before it reads any checkpoint.
     """
     if len(data) < PROLOGUE.size or data[: len(MAGIC)] != MAGIC:
         raise CheckpointCorrupt("it is not a checkpoint")
@@ -175,8 +179,8 @@ def check_prologue(data: bytes) -> int:
 def decode_header(data: bytes) -> CheckpointHeader:
     """Decode a header from its record's bytes, without the record head. Raises ``CheckpointCorrupt``.
 
-    The header's two entries end up in the log, so if one of them changes the voters, it must have the one encoding that
-    ``configuration`` allows.
+    The header's two entries are copied into the log. So an entry that changes the voters must have the only encoding
+    that the module ``configuration`` allows.
     """
     try:
         header = _header_decoder.decode(data)

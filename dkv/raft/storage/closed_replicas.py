@@ -1,12 +1,12 @@
 """Records on disk which of a node's replicas are closed, because their groups have moved to other nodes.
 
 A closed replica's files are kept, since its group may come back to the node. Until then nothing depends on these files,
-so damage to them must not cost the node its votes in other groups. A starting node cannot look the closed replicas up
+so damage to them must not stop the node from voting in other groups. A starting node cannot look the closed replicas up
 in the placement table (``dkv.placement.table``), because it learns that table only after it has taken part in Raft.
 
-The marker of a closed replica is the empty file ``closed-<group>``. Invariant: it is written only when a confirmed
-placement table does not list the node for that group. A lost marker only makes the damage check at startup stricter. A
-stale marker only postpones that check until the replica is opened.
+The marker of a closed replica is the empty file ``closed-<group>``. Invariant: the marker is written only when a
+confirmed placement table does not list the node for that group. A lost marker only makes the damage check at startup
+stricter. A stale marker only postpones that check until the replica is opened.
 """
 
 from __future__ import annotations

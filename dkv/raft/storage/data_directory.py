@@ -21,9 +21,10 @@ from dkv.runtime.files import Files
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
-"""The *reserve* is the free space below which clients' writes are refused, so that terms and votes can still be
-recorded. It is ``RESERVE_SHARE`` of the disk's size, but at most ``RESERVE_BYTES_MAX``, which is ten times what the
-log's files grow by at once.
+"""The size of the disk's *reserve*: the free space below which clients' writes are refused.
+
+The reserve ensures that terms and votes can still be recorded. It is ``RESERVE_SHARE`` of the disk's size, but at most
+``RESERVE_BYTES_MAX``. That maximum is ten times the amount by which the log's files grow in one step.
 """
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -31,11 +32,11 @@ NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 NO_DESCRIPTOR = frozenset({errno.EMFILE, errno.ENFILE})
-"""The process or the whole system has reached its limit of open files. These errors are temporary as well."""
+"""The errors that mean that the process or the system has reached its limit of open files. They are temporary."""
 
 
 UNREADABLE = frozenset({errno.EIO, errno.EBADMSG})
-"""A bad sector, or a failed checksum of the file system. A read that fails with these has found damage."""
+"""The read errors that mean damaged data: a bad sector, or a failed checksum of the file system."""
 
 
 def disk_full(path: Path) -> DiskFull:

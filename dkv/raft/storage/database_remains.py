@@ -1,6 +1,7 @@
-"""Reads what is left of an old, possibly damaged log in SQLite: to convert it, and for ``restore`` and ``recover``.
+"""Reads the intact parts of an older version's SQLite log, which may be damaged.
 
-Each row has a CRC, so a row is either correct or left out. Invariant: whatever is left out is reported as damage.
+The result is used to convert the log to the current format, and by ``dkv restore`` and ``dkv recover``. Each row has a
+CRC, so a row is either correct or left out. Invariant: every row that is left out is reported as damage.
 """
 
 from __future__ import annotations
@@ -31,11 +32,10 @@ _ENTRIES: Final = "SELECT key, term, crc, command FROM entries"
 
 
 class DatabaseRemains(NamedTuple):
-    """What could be read from a database: the node's identity, and the remains of each group's log.
+    """The readable content of a SQLite log: the node's identity, and the intact part of each group's log.
 
-    ``knows_groups``: whether ``logs`` provably includes every group.
-    ``damage``: a phrase for the user about each kind of damage that was found.
-    ``is_foreign``: whether it is a database of another program.
+    ``knows_groups``: whether ``logs`` provably includes every group. ``damage``: a phrase for the user about each kind
+    of damage that was found. ``is_foreign``: whether the database belongs to another program.
     """
 
     identity: bytes | None
@@ -52,7 +52,7 @@ def read_database(merged: Merged) -> DatabaseRemains:
 
 
 def is_blank(merged: Merged) -> bool:
-    """Whether the database has no table yet, as an older version left it when it was killed in its first start."""
+    """Whether the database has no tables, which happens if an older version was killed during its first start."""
     with copy_of(merged.database) as copy:
         try:
             found = list(copy.rows("SELECT *, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"))

@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 _HEAD: Final = struct.Struct(">4I8s2I")
 """The WAL's header: magic, version, page size, sequence number, salt, checksum."""
 _FRAME_HEAD: Final = struct.Struct(">2I8s2I")
-"""A frame's header: page number, the database's pages if the frame ends a commit (else 0), salt, checksum."""
+"""A WAL frame's header: page number, database size in pages (0 unless the frame ends a commit), salt, checksum."""
 
 _MAGIC: Final = 0x377F0682
-"""With its lowest bit set, the checksums read the words as big-endian."""
+"""The magic number of a WAL. If a file's magic has the lowest bit set, its checksums use big-endian words."""
 
 
 class Merged(NamedTuple):
-    """A database with the commits of its WAL.
+    """The content of a SQLite database after the commits in its write-ahead log (WAL) have been applied.
 
     ``is_end_proven`` is False if a commit that had completed cannot be read. Damage to the last commit looks like a
     torn write, and goes undetected.

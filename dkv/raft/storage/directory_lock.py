@@ -1,12 +1,12 @@
-"""Binds a process to its data directory: no second process gets in, and no write goes to another directory.
+"""Locks a process's data directory, and ensures that the process writes to no other directory.
 
-While a node runs, its path can start to point to another directory, because a volume is mounted late, a folder is moved
-or a link is changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files through that
-descriptor.
+While a node runs, the directory's path can start to point to another directory, because a volume is mounted late, a
+folder is moved or a link is changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files
+through that descriptor.
 
-Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no file is made, renamed or
+Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no file is created, renamed or
 deleted, and after at most ``NAME_CHECK_INTERVAL_S`` no commit of the log succeeds. ``ForeignFiles`` is raised instead,
-which ends the node.
+which stops the node.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ def open_directory(directory: Path, files: Files) -> DirectoryLock:
 class DirectoryLock:
     """The lock on a data directory: two ``flock`` locks, held until ``release`` or until the process ends.
 
-    One is on the directory itself, because a user might delete a lock file that looks stale. The other is on the file
-    ``lock``, because versions before 0.8 know only that one, and because a network file system may not lock
-    directories.
+    The first lock is on the directory itself, because a user might delete a lock file that looks stale. The second is
+    on the file ``lock``, because versions before 0.8 take only the file lock, and because a network file system may be
+    unable to lock directories.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -208,7 +208,10 @@ class GuardedFiles:
 
     @contextmanager
     def _reaching(self, path: Path) -> Iterator[Path]:
-        """Translate ``path`` to lie below ``base``. An error still names the path that the user knows."""
+        """Yield the equivalent of ``path`` under ``base``, the path to the locked directory through its descriptor.
+
+        An ``OSError`` from the block is changed to name the original ``path``, which the user knows.
+        """
         reached = self._base / path.relative_to(self._lock.directory)
         try:
             yield reached

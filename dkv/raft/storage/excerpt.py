@@ -25,7 +25,10 @@ class Excerpt:
     """
 
     def __init__(self, file: CheckpointFile | None, entries: list[Entry]) -> None:
-        """Without a ``file`` the entries begin after ``GENESIS``. Raises ``CheckpointCorrupt`` or ``OSError``."""
+        """Prepare to stream the checkpoint ``file`` and ``entries``. Raises ``CheckpointCorrupt`` or ``OSError``.
+
+        If ``file`` is None, the entries must begin right after ``GENESIS``, the initial entries of every log.
+        """
         self._file = file
         self._entries = entries
         self._offset, self._end, self.block_count = (0, 0, 0) if file is None else blocks_span(file)

@@ -19,8 +19,10 @@ from dkv.raft.storage.segments import Segment
 
 
 class _Log:
-    """One group's log during the replay. ``is_behind`` is true from a gap in the sequence until the next segment or
-    record that has this group's state.
+    """One group's log while it is rebuilt from the readable segments and journal records.
+
+    ``is_behind`` becomes true when a segment or record is missing. It stays true until the next segment or record that
+    has this group's state.
     """
 
     def __init__(self, state: GroupState) -> None:
@@ -86,10 +88,10 @@ class _Replay:
 def replay(
     found: Mapping[int, Segment], records: Sequence[Record], *, is_end_proven: bool
 ) -> tuple[dict[GroupId, LogRemains], bool]:
-    """Return the remains of each group's log, and whether these are provably all groups.
+    """Return the readable part of each group's log, and whether the result provably includes every group.
 
     ``found`` maps numbers to segments, which may be only partly readable. The segments and ``records`` must belong to
-    one log and one node identity. ``is_end_proven`` says that nothing was written after the last of them.
+    one log and one node identity. ``is_end_proven`` says that nothing was written after the last segment or record.
     """
     steps: dict[tuple[int, int], Segment | Record] = {(each.generation, each.serial): each for each in records}
     steps |= {(number, 0): segment for number, segment in found.items()}  # Record 0 of a generation is empty.

@@ -48,7 +48,7 @@ class Record(NamedTuple):
     payload: bytes
     copies: int
     half: int = 0
-    """The first half of the file (0 or 1) in which an intact copy was found."""
+    """Which half of the journal file (0 or 1) holds an intact copy of the record. It is 0 if both do."""
 
     @property
     def end(self) -> int:
@@ -65,8 +65,9 @@ def encode(salt: int, generation: int, serial: int, offset: int, payload: bytes)
 
 
 def scan(data: bytes, salt: int) -> list[Record]:
-    """Return every record that has an intact copy in the journal ``data``, oldest first. The fillers that ``create``
-    wrote are left out.
+    """Return every record that has an intact copy in the journal ``data``, oldest first.
+
+    The filler records, with which ``create`` initialises unused blocks, are left out.
     """
     found: dict[tuple[int, int], Record] = {}
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
@@ -89,10 +90,10 @@ def _record_at(data: bytes, at: int, salt: int) -> Record | None:
 
 
 def is_foreign(data: bytes, salt: int) -> bool:
-    """Whether ``data`` is the journal of another log, or the first part of one.
+    """Whether ``data`` is the journal of another log, or the beginning of such a journal.
 
-    That is so if several blocks hold their own offset, as record heads do, but no checksum matches ``salt``. Zeros and
-    random bytes do not pass the test of the offsets.
+    A record's head stores the record's own offset. So the journal belongs to another log if several blocks hold their
+    own offset, but no checksum matches ``salt``. Zeros and random bytes fail the test of the offsets.
     """
     heads = 0
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
@@ -114,14 +115,14 @@ def doubt_about_end(
 ) -> str:
     """Return a reason to suspect that flushed records are missing at the journal's end, or "" if there is none.
 
-    ``data`` is the whole file, with zeros in the blocks at the offsets ``unreadable``, and ``records`` is its ``scan``.
-    ``generation`` is the newest segment's number, and ``journaled`` is the generation and serial number of the last
-    record written before that segment.
+    ``data`` is the whole file, with zeros in the blocks at the offsets ``unreadable``. ``records`` is the result of
+    ``scan`` for it. ``generation`` is the newest segment's number, and ``journaled`` is the generation and serial
+    number of the last record written before that segment.
 
-    A flushed record overwrites its place in both halves. So if an older record or a filler is still intact where the
-    next record would be, there was no next record. Without this proof, the end counts as intact only if a crash, or one
-    bad block, explains what is seen. Damage that destroys both copies of the last records and nothing else looks like a
-    crash, and goes undetected.
+    A flushed record overwrites its place in both halves of the file. So if an older record, or a filler record from
+    ``create``, is still intact where the next record would be, there was no next record. Without this proof, the end
+    counts as intact only if a crash or a single bad block explains the file's content. Damage that destroys both copies
+    of the last records and nothing else looks like a crash, and goes undetected.
     """
     current = [record for record in records if record.generation == generation]
     before = next((record for record in records if (record.generation, record.serial) == journaled), None)
@@ -148,8 +149,10 @@ def doubt_about_end(
 
 
 def ends_torn(data: bytes, last: Record) -> bool:
-    """Whether the journal ``data`` ends with an incomplete write: ``last``, the newest record of its ``scan``, has only
-    one copy, or the head of a further record follows it. A write that stopped within that head is not recognised.
+    """Whether the journal ``data`` ends with an incomplete write. ``last`` is its newest readable record.
+
+    The write is incomplete if ``last`` has only one copy, or if the head of a further record follows it. A write that
+    stopped within that head is not recognised.
     """
     half_bytes = len(data) // 2
     places = () if last.end == half_bytes else (last.end, half_bytes + last.end)
@@ -196,7 +199,7 @@ class Journal:
         self._last_at = last.offset
         self._end = last.end
         self._single = last if last.copies < 2 else None
-        """The last record while it has only one intact copy, and otherwise None."""
+        """The last record if it has only one intact copy, and otherwise None."""
         self._head_at = last.half * self._half_bytes + last.offset
         self._head = encode(salt, last.generation, last.serial, last.offset, last.payload)[:_HEAD_BYTES]
         with disk_errors(path):
@@ -228,7 +231,7 @@ class Journal:
         self._write(generation, 0, _first_offset(self._last_at, self._end), b"")
 
     def complete_last(self) -> None:
-        """Write the copy that the last record lacks, if it lacks one. The other copy is not touched."""
+        """If the last record has only one intact copy, write its second copy. The intact copy is not touched."""
         last = self._single
         if last is not None:
             record = encode(self._salt, last.generation, last.serial, last.offset, last.payload)

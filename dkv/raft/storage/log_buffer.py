@@ -16,9 +16,10 @@ import msgspec
 from dkv.raft.contracts import GENESIS, Change, Entry, GroupId, GroupState, LoggedState, NodeId
 
 COMMIT_INDEX_TURNS_MAX: Final = 64
-"""A new commit index is written on its own only after this many turns (passes of the node's Raft work) with nothing
-else to write, which is some seconds of heartbeats. The stored commit index only speeds up the next startup, so it is
-not usually worth an fsync.
+"""After this many turns with nothing else to write, a new commit index is written on its own.
+
+A turn is a pass of the node's Raft work, and this many are some seconds of heartbeats. The stored commit index only
+speeds up the next startup, so it is not usually worth an fsync.
 """
 
 
@@ -32,7 +33,7 @@ class ChangeKind(StrEnum):
     """The term or the vote changes."""
     TRIM = "trim"
     INSTALL = "install"
-    """The log is reset to a snapshot's base."""
+    """The log is replaced with the last two entries of an installed snapshot."""
 
 
 def genesis_state(base_voters: Sequence[NodeId]) -> GroupState:
@@ -84,7 +85,7 @@ class LogBuffer:
         self._update_state(last_index=index - 1)
 
     def trim_to(self, index: int, base_voters: Sequence[NodeId]) -> None:
-        """Drop the entries before ``index``, which a checkpoint covers. ``base_voters`` are those at ``index``."""
+        """Drop the entries before ``index``, which a checkpoint covers. ``base_voters`` are the voters at ``index``."""
         state = self.state
         assert state.first_index <= index < state.last_index, (
             f"group {self.group}: cannot trim to {index}: two entries stay of {state.first_index}..{state.last_index}"
@@ -118,9 +119,13 @@ class LogBuffer:
             self._update_state(term=term, vote=vote)
 
     def set_commit_index(self, index: int) -> None:
-        """Record a lower bound of the commit index. A smaller one is ignored: a restarted replica counts up again.
+        """Record a lower bound of the commit index.
 
-        This alone may be called while a thread commits the buffer. That commit stores the old bound or the new one.
+        An index below the stored one is ignored. A restarted replica reports such indexes while its commit index rises
+        again.
+
+        This is the only method that may be called while a thread commits the buffer. That commit stores either the old
+        bound or the new one.
         """
         assert index <= self.state.last_index, (
             f"group {self.group}: commit index {index} beyond the log's end {self.state.last_index}"
@@ -132,7 +137,7 @@ class LogBuffer:
 
     @property
     def is_due(self) -> bool:
-        """Whether this turn has to write the buffer."""
+        """Whether the buffer has to be written to disk in this turn (the current pass of the node's Raft work)."""
         return self._dirty or self._commit_index_turns + 1 >= COMMIT_INDEX_TURNS_MAX
 
     def end_turn(self) -> bool:

@@ -1,17 +1,17 @@
-"""Creates the log's files in a data directory: for a new node, or by converting the SQLite log of an older version.
+"""Creates the log's files in a data directory: for a new node, or by converting an older version's SQLite log.
 
-Both take the same steps, each durable before the next:
+Both cases take the same steps, and each step is durable before the next begins:
 
-1. Write the marker (see ``log_database``) under a temporary name.
+1. Write the marker, a tiny database with the node's identity (see ``log_database``), under a temporary name.
 2. Write the segments, and the journal as ``journal.new``.
-3. If the old log has a WAL, replace ``log.db`` with a database that includes the WAL's commits. Delete the WAL, which
-   an older version would copy into the marker.
+3. If the old log has a write-ahead log (WAL), replace ``log.db`` with a database that includes the WAL's commits.
+Delete the WAL, which an older version would copy into the marker.
 4. Rename the marker to ``log.db``.
 5. Rename the journal.
 
-Invariant: step 4 is the point of no return. Before it, every version finds the old log whole, and the next start
-deletes the new files. After it, versions before 0.6 refuse the directory, and any other version takes step 5. All room
-is taken before the old files are touched, so a full disk leaves them as they were.
+Invariant: step 4 commits the creation. Before it, every version finds the old log intact, and the next start deletes
+the new files. After it, versions before 0.6 refuse the directory, and any other version performs step 5. All disk space
+is allocated before the old files are touched, so a full disk leaves them unchanged.
 """
 
 from __future__ import annotations
@@ -139,7 +139,11 @@ def _old_log(directory: Path, merged: Merged) -> tuple[bytes | None, list[Change
 
 
 def _check_leftovers(directory: Path, files: Files, identity: bytes | None) -> None:
-    """Raise unless the segments can be deleted: they copy the old log of ``identity``, or a new log was never used."""
+    """Raise an error unless the segments left over from an interrupted log creation can safely be deleted.
+
+    That is safe if they are a copy of the old SQLite log of the node ``identity``, or if they belong to a new log that
+    was never used.
+    """
     manifests = manifests_in(directory, files)
     if identity is not None:
         for name, manifest in manifests.items():
@@ -153,7 +157,10 @@ def _check_leftovers(directory: Path, files: Files, identity: bytes | None) -> N
 
 
 def _discard(directory: Path, files: Files) -> None:
-    """Delete the files of an unfinished creation. The marker goes last, because it shows that they were never used."""
+    """Delete the files of an unfinished log creation.
+
+    The temporary marker file (``NEW_MARKER``) is deleted last, because it proves that the other files were never used.
+    """
     with disk_errors(directory):
         _delete(directory, files, (JOURNAL, SEGMENT, _MERGED))
         _delete(directory, files, (NEW_MARKER,))

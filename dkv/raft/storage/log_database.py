@@ -1,9 +1,9 @@
-"""The format of ``log.db``, a SQLite database, and the door to SQLite. Nothing here touches a data directory.
+"""Defines the format of the SQLite database ``log.db``, and wraps SQLite. It never touches a data directory.
 
 ``log.db`` is the *marker*: a tiny database that holds the node's identity, in a format that versions before 0.6 refuse.
-In a directory of an older version it may be the log itself, with a write-ahead log (WAL) beside it. Such a log has the
-tables ``node``, ``groups`` and ``entries``, and each row has a CRC, because SQLite's pages have none.
-``database_remains`` reads it.
+In a directory of an older version, ``log.db`` may be the Raft log itself, with a write-ahead log (WAL) beside it. Such
+a log has the tables ``node``, ``groups`` and ``entries``, and each row has a CRC, because SQLite's pages have none.
+``database_remains`` reads such a log.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WAL: Final = f"{DATABASE}-wal"
 
 APPLICATION_ID: Final = int.from_bytes(b"dkv\x01", "big")
 PAGE_BYTES: Final = 8192
-"""The page size of a log."""
+"""The SQLite page size of a ``log.db`` that holds an older version's Raft log."""
 FORMAT_MAX: Final = 3
 """The highest format of a log in SQLite. All formats have the same tables."""
 MARKER_FORMAT: Final = FORMAT_MAX + 1
@@ -40,9 +40,10 @@ MARKER_BYTES_MAX: Final = 16 * 1024
 """The size limit of the marker. It has three pages of 512 bytes, or more if the node's identity is very long."""
 
 IN_MEMORY_BYTES_MAX = 1 << 30 if hasattr(sqlite3.Connection, "deserialize") else -1
-"""The size up to which SQLite gets a database in memory, so that a node needs no temporary directory. A larger database
-goes through a temporary file, because SQLite cannot allocate 2 GiB at once. So does every database where SQLite was
-built without that function, as is usual before 3.36.
+"""The maximum size of a database that is opened in memory, which needs no temporary directory.
+
+A larger database is opened as a temporary file, because SQLite cannot allocate 2 GiB at once. The value is -1, so that
+every database uses a temporary file, if SQLite was built without ``deserialize``, as is usual before 3.36.
 """
 
 _PAGE_BYTES_AT = 16
@@ -52,11 +53,11 @@ _APPLICATION_AT = 68
 """The offsets of fields in SQLite's file header."""
 
 _NOT_CONTENT: Final = (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN)
-"""The errors that come from the temporary directory. Any other error means damaged content."""
+"""The SQLite errors that a problem with the temporary directory causes. Any other error means damaged content."""
 
 
 class BadContent(Exception):
-    """A query has run into damage."""
+    """A query failed because the database's content is damaged."""
 
 
 def entry_crc(group: GroupId, entry: Entry) -> int:
@@ -125,7 +126,10 @@ def _no_scratch(error: Exception) -> StartupError:
 
 @lru_cache(maxsize=1)
 def marker(identity: bytes) -> bytes:
-    """Return the marker's content. It holds the identity, so that a node whose log is damaged can still read that."""
+    """Return the content of the marker, the tiny ``log.db`` that holds the node's identity.
+
+    With this copy, a node whose log is damaged can still read its identity.
+    """
     with copy_of(b"") as copy:
         copy.run("PRAGMA page_size = 512")
         copy.run("PRAGMA synchronous = OFF")
@@ -137,16 +141,17 @@ def marker(identity: bytes) -> bytes:
 
 
 def is_marker(head: bytes) -> bool:
-    """Whether a file that begins with ``head`` is a ``marker``."""
+    """Whether a file that begins with ``head`` is a marker: a ``log.db`` that holds only the node's identity."""
     version, application = (int.from_bytes(head[at : at + 4]) for at in (_VERSION_AT, _APPLICATION_AT))
     return (version, application) == (MARKER_FORMAT, APPLICATION_ID)
 
 
 def is_log(head: bytes) -> bool:
-    """Whether a file that begins with ``head`` is a log in SQLite, and not a marker.
+    """Whether a file that begins with ``head`` is a Raft log in SQLite, and not a marker with only the identity.
 
-    The page size tells them apart. The two sizes differ in two bits, so one flipped bit cannot turn a marker into a
-    log. Other header fields cannot be used, because a log may still have them only in its WAL.
+    The two kinds of file have different page sizes. The sizes differ in two bits, so one flipped bit cannot turn a
+    marker into a log. Other header fields cannot be used, because a log may so far have written them only to its
+    write-ahead log.
     """
     return head.startswith(b"SQLite format 3\0") and int.from_bytes(head[_PAGE_BYTES_AT:][:2]) == PAGE_BYTES
 

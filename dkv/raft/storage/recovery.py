@@ -34,8 +34,10 @@ class RecoveryPoint:
 
     checkpoint: CheckpointHeader | None
     commit_index: int
-    """The best known lower bound: the log's stored commit index, or the checkpoint's index if that is greater, since a
-    checkpoint holds only committed entries.
+    """The best known lower bound of the commit index.
+
+    It is the greater of the log's stored commit index and the checkpoint's index, since a checkpoint holds only
+    committed entries.
     """
     discarded: tuple[int, ...]
     """Indexes of the checkpoints that are to be deleted."""
@@ -83,10 +85,10 @@ def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -
 
 
 def emptied(logged: LoggedState) -> LoggedState:
-    """Return a stub of two entries to replace the log of a closed replica (``closed_replicas``) that has lost entries.
+    """Return a stub of two entries to replace the damaged log of a replica whose group has left this node.
 
-    No checkpoint matches the stub, so if the replica is opened again, ``recovery_point`` raises ``Damaged`` in every
-    version of dkv.
+    See ``closed_replicas``. No checkpoint matches the stub, so if the replica is opened again, ``recovery_point``
+    raises ``Damaged`` in every version of dkv.
     """
     last_index = max(logged.entries[-1].index, len(GENESIS))
     return replace(logged, entries=[Entry(NO_OP, last_index - 1, 0), Entry(NO_OP, last_index, 0)])

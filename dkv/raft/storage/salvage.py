@@ -20,10 +20,11 @@ from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupState, Nod
 
 @dataclass(frozen=True, slots=True)
 class LogRemains:
-    """What can still be read of one group's log at one node.
+    """The readable part of one group's log at one node.
 
-    ``state`` is the log's last readable metadata. Each of ``entries`` was in the log at that point, or had been
-    committed and trimmed before. Unless ``is_end_proven`` is set, the log may have had later changes that are lost.
+    ``state`` is the log's last readable metadata. Each of ``entries`` was in the log when that metadata was written, or
+    had been committed and trimmed before. Unless ``is_end_proven`` is set, the log may have had later changes that are
+    lost.
     """
 
     state: GroupState
@@ -60,7 +61,7 @@ class Choice:
     """A lower bound of the commit index. The entries after it, up to ``last``, may have been acknowledged too."""
     voters: tuple[NodeId, ...]
     missing: range
-    """Indexes that a log is known to have had, and that the state lacks."""
+    """The indexes of entries that some node's log is known to have had, but that the rebuilt state lacks."""
 
 
 def commit_index_of(state: GroupState) -> int:
@@ -80,9 +81,10 @@ def ranked(copies: Sequence[Copy]) -> list[int]:
 
 
 def choose(copies: Sequence[Copy]) -> Choice:
-    """Return the newest state that can be assembled from the copies of one group.
+    """Return the newest state that can be assembled from several nodes' copies of one group's files.
 
-    Only the newest copy is used, unless it lacks entries or another copy may be newer than its readable part.
+    Normally only the newest copy is used. All copies are combined if the newest lacks entries, or if another copy may
+    be newer than the newest copy's readable part.
     """
     newest, *others = order = ranked(copies)
     alone = _assemble(copies, [newest])
@@ -101,8 +103,10 @@ def is_outvoted(voters: Collection[NodeId], proven: Collection[NodeId]) -> bool:
 
 
 def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
-    """Assemble a state from the copies at the positions ``sources``: take their newest checkpoint, then the committed
-    entries that any of them has, and then the newest tail of further entries from a single copy.
+    """Assemble a state from the copies at the positions ``sources``.
+
+    Start with their newest checkpoint. Add the committed entries that any of the copies has. Then add the newest
+    sequence of further entries, all taken from a single copy.
     """
     headers = [(header, source) for source in sources for header in copies[source].checkpoints]
     checkpoint, checkpoint_from = max(headers, key=lambda each: each[0].last.index, default=(None, sources[0]))
@@ -140,7 +144,10 @@ def _committed_at(copies: Sequence[Copy], sources: Sequence[int], index: int) ->
 
 
 def _tail(log: LogRemains, committed: Entry) -> list[Entry]:
-    """Return the consecutive entries of ``log`` after ``committed``, or none unless they provably follow that entry."""
+    """Return the consecutive entries of ``log`` after the entry ``committed``.
+
+    The result is empty unless these entries provably continue the history that ends with ``committed``.
+    """
     tail: list[Entry] = []
     while (entry := log.entries.get(committed.index + 1 + len(tail))) is not None:
         tail.append(entry)

@@ -1,8 +1,8 @@
 """Decides from the disk's free space which writes are accepted: all, only deletes, only Raft's own, or none.
 
-Deletes free space, but not at once: they are entries of the log, and the space comes back with the next checkpoint. So
-the last free space of a disk, its *reserve*, is kept for deletes, and the last quarter of the reserve is kept for
-terms, votes and changes of members.
+Deletes do not free space at once: they are entries of the log, and the space is freed by the next checkpoint. So the
+last free space of a disk, its *reserve*, is kept for deletes. The last quarter of the reserve is kept for terms, votes
+and membership changes.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ class Room(IntEnum):
     """Which writes the disk still has space for. Each level includes those below it."""
 
     NONE = 0
-    """A commit found the disk full: this node neither sends nor answers until there is room."""
+    """A commit found the disk full. This node neither sends messages nor answers until space is freed."""
     UPKEEP = 1
-    """Only Raft's own entries, terms and votes are accepted, and writes to the cluster's list of members."""
+    """The only writes accepted are Raft's own entries, terms and votes, and changes to the list of members."""
     DELETES = 2
     ALL = 3
 
@@ -39,7 +39,10 @@ between the two levels holds thousands of deletes, even where the reserve is as 
 """
 
 COPIES = 3
-"""An append takes at most this many times its size: in the write-ahead log, in the log, and as whole pages."""
+"""An append takes at most this many times its size on disk.
+
+The factor allows for a copy in the write-ahead log, a copy in the log, and the rounding up to whole pages.
+"""
 
 HYSTERESIS: Final = 1.25
 """Hysteresis: returning to a level takes this many times the free space at which the level was left."""
@@ -49,14 +52,17 @@ REFUSALS: Final = {
     Room.UPKEEP: "disk is all but full: writes, deletes too, are refused until there is room",
     Room.DELETES: "disk is nearly full: sets are refused until there is room, deletes still work",
 }
-"""The text for each level that refuses writes. It follows "This node's" or "n1's"."""
+"""The error text for each ``Room`` level that refuses writes.
+
+A message puts "This node's" or a name such as "n1's" before the text.
+"""
 
 
 def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: Room) -> Room:
-    """Return the level for ``free_bytes`` of free space, given that the last level was ``before``.
+    """Return which writes ``free_bytes`` of free disk space allow. ``before`` is the previous result.
 
     ``checkpoint_bytes`` is the size of a checkpoint that found the disk full, or else 0. The log cannot be trimmed
-    until that checkpoint fits, so sets are refused until then.
+    until that checkpoint fits, so writes that set keys are refused until then.
     """
     for room, share in SHARES:
         needed_bytes = max(reserve_bytes * share, checkpoint_bytes if room is Room.ALL else 0)
@@ -74,7 +80,7 @@ class Disk(Protocol):
     """What ``Space`` needs of the node's storage."""
 
     reserve_bytes: int
-    """Sets are refused when less than this is free."""
+    """Writes that set keys are refused when fewer than this many bytes of the disk are free."""
 
     def free_bytes(self) -> int: ...
 
@@ -84,9 +90,10 @@ class Disk(Protocol):
 
 
 class Space:
-    """Tracks the ``Room`` level of the node's disk, and refuses the writes that do not fit.
+    """Tracks which writes the node's disk has space for (a ``Room`` level), and refuses the others.
 
-    The host sets ``full`` while a commit finds no space at all, and ``checkpoint_bytes`` (see ``room_on``).
+    The Raft ``Host`` sets the attribute ``full`` while commits fail for lack of space. It also sets
+    ``checkpoint_bytes``, the size of a checkpoint that did not fit (see ``room_on``).
     """
 
     def __init__(self, disk: Disk, clock: Clock) -> None:
@@ -120,7 +127,7 @@ class Space:
         return room_on(free_bytes - COPIES * size_bytes, reserve_bytes, self.checkpoint_bytes, self._room)
 
     def fits(self, file_bytes: int) -> bool:
-        """Whether sets would still be accepted after a file of this size was written."""
+        """Whether enough disk space would remain to accept all writes after a file of this size was written."""
         return room_on(self._disk.free_bytes() - file_bytes, self._disk.reserve_bytes, 0, self._room) is Room.ALL
 
     def check(self, size_bytes: int = 0, needs: Room = Room.ALL) -> None:

@@ -159,7 +159,7 @@ class Storage:
                 self._mend_marker()
 
     def raise_format(self, to: int) -> None:
-        """Raise the files' format, so that older versions refuse the directory. Durable on return."""
+        """Increase the files' format number, so that older versions refuse the directory. Durable on return."""
         assert to <= FORMAT, f"format {to} is not known here"
         with self._one_at_a_time:
             self._store.raise_format(to)
@@ -243,7 +243,9 @@ class Storage:
         self._count_repairs()
 
     def free_bytes(self) -> int:
-        """Return the free space on the data directory's disk, less what the log will still take for past commits."""
+        """Return the disk's free space, minus the space that the journal's commits will take once moved to a
+        segment.
+        """
         owed_bytes = 0 if self._opened is None else self._opened.owed_bytes
         return max(0, self._files.free_bytes(self._directory) - owed_bytes)
 
@@ -263,7 +265,7 @@ class Storage:
     # ---- damage while the node runs
 
     def written(self) -> list[Written]:
-        """Return the files to ``scrub``."""
+        """Return the expected content of each of the log's files, for ``scrub`` to verify."""
         with self._one_at_a_time:
             return self._store.written()
 
@@ -280,7 +282,10 @@ class Storage:
                 self._count_repair(file.name)
 
     def scrub_marker(self) -> None:
-        """Rewrite the marker if it is damaged. Call only after the other files have been verified to be this node's."""
+        """Rewrite the marker (``log.db``, which holds the node's identity) if it is damaged.
+
+        Call only after verifying that the log's other files belong to this node.
+        """
         with self._one_at_a_time:
             self._mend_marker()
 
@@ -312,7 +317,7 @@ class Storage:
         self._mend_marker()
 
     def _log_opening(self) -> None:
-        """The testbed counts these lines."""
+        """Log how the Raft log was read, and whether its last record was torn. The testbed counts these log lines."""
         log.info("read the log from the journal and %s", counted(self._store.segment_count, "segment"))
         if self._store.was_torn:
             log.info("the journal ends with a torn record, as after a power loss; no acknowledged write is lost")
@@ -346,12 +351,15 @@ class Storage:
 
 
 def marked_identity(directory: Path, files: Files) -> bytes | None:
-    """Read the identity from the marker, for a node that cannot open its log. None if the marker is bad too."""
+    """Read the node's identity from ``log.db``, for a node that cannot open its log.
+
+    Return None if that file is damaged too.
+    """
     return log_database.identity_in(_database_head(directory, files))
 
 
 def _database_head(directory: Path, files: Files) -> bytes:
-    """Read enough of ``log.db`` to hold a marker. Empty if it cannot be read."""
+    """Return the first ``MARKER_BYTES_MAX`` bytes of ``log.db``, or no bytes if the file cannot be read."""
     try:
         with closing(files.open(directory / DATABASE)) as file:
             return file.read_at(0, log_database.MARKER_BYTES_MAX)

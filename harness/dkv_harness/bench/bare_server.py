@@ -21,7 +21,7 @@ async def _answer(request: web.BaseRequest) -> web.Response:
 
 
 def serve(host: str, parent: Parent) -> None:
-    """Send the port, and serve until the process is killed."""
+    """Start the server on a free port, send the port number to ``parent``, and serve until the process is killed."""
 
     async def listen() -> None:
         runner = web.ServerRunner(web.Server(_answer, access_log=None))

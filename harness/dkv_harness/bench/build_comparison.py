@@ -1,8 +1,8 @@
-"""Judges this dkv against the other builds of one run, for ``bench --build`` and its ``--tolerance``. Pure.
+"""Compares this build of dkv with other builds in one run, for ``bench --build`` and ``--tolerance``. No I/O.
 
-Each round gives one ratio. A result is slower if the mean ratio is beyond the tolerance, and its whole interval is
-beyond half of the tolerance. Asking the whole interval to be beyond all of it would miss a loss of twice the tolerance
-on a noisy machine, and asking it only to exclude 1 would fail equal builds too often.
+Each round gives one ratio. A result counts as slower if the mean ratio is beyond the tolerance, and its whole
+confidence interval is beyond half of the tolerance. Requiring the whole interval to be beyond the full tolerance would
+miss a loss of twice the tolerance on a noisy machine. Requiring it only to exclude 1 would fail equal builds too often.
 """
 
 from __future__ import annotations
@@ -22,14 +22,19 @@ from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import table
 
 EQUAL_BUILDS_SHARE = 0.02
-"""A difference is clear only if its whole interval is beyond this share. Copies of one build have differed by 3 %,
-with intervals that just excluded 1.
+"""A difference between builds is significant only if its whole confidence interval is beyond this fraction.
+
+Copies of one build have differed by 3 %, with intervals that just excluded 1.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class BuildRow:
-    """One result of this dkv beside that of ``build``. ``ratio`` is ours divided by theirs; a figure has no cell."""
+    """One result of this build of dkv, compared with the same result of the other build ``build``.
+
+    ``ratio`` is ``ours`` divided by ``theirs``. ``cell`` is the workload configuration, or None for a single
+    measurement such as a failover time.
+    """
 
     what: str
     build: str
@@ -49,7 +54,7 @@ class BuildRow:
 
 
 def rows(run: Recording, tolerance: float | None) -> list[BuildRow]:
-    """Return a row for each cell and figure that this dkv shares with another build."""
+    """Return a row for each workload and single measurement that both this build of dkv and another build have."""
     found = []
     for what, build, unit, more_is_better, pairs, cell in _shared(run):
         if not pairs:

@@ -20,27 +20,31 @@ from dkv_harness.results.statistics import ROUNDS_WANTED, Spread, confidence_max
 from dkv_harness.results.wording import number, place
 
 GENERATOR_BUSY_CORES = 0.8
-"""If the generator uses more than this share of its one core, it may be what limits the rate."""
+"""If the load generator uses more than this fraction of its one core, it may be what limits the throughput."""
 
 GENERATOR_FACTOR = 3.0
-"""A peer gets a caveat if its operations cost the generator more than GENERATOR_FACTOR times the CPU of dkv's."""
+"""A warning is given if another system's operations cost the load generator over this many times the CPU of dkv's."""
 
 SPREAD_WIDE = 0.30
-"""A rate gets a caveat if its range over the rounds exceeds this share of its median. The machine then varied by more
-than most systems differ.
+"""A throughput gets a warning if its range over the rounds exceeds this fraction of its median.
+
+The machine's speed has then varied by more than most systems differ from each other.
 """
 
 LOAD_PER_PROCESSOR = 3.0
-"""The load average per processor above which other programs are assumed to run. A benchmark itself causes about 2."""
+"""The load average per CPU above which other programs are assumed to run. A benchmark itself causes about 2."""
 
 HUNG_SHARE = 0.5
 """A request counts as hung if it takes more than this share of its sample's duration."""
 
 HUNG_MEDIANS = 5
-"""A hung request must also take HUNG_MEDIANS times the median latency, since with 1,000 in flight all wait long."""
+"""To count as hung, a request must also take this many times the median latency.
+
+Without this condition, normal requests would count, since with 1,000 in flight all of them wait long.
+"""
 
 SHOWN_MAX = 6
-"""The most pairs of cell and system that one caveat names. The summary's tables show them all."""
+"""The maximum number of pairs of workload and system that one warning names. The summary's tables show all."""
 
 Block = tuple[Cell, str, Sequence[Sample]]
 
@@ -90,7 +94,10 @@ def _earlier_ycsb(blocks: Sequence[Block]) -> str:
 
 
 def _generator_costs(blocks: Sequence[Block]) -> str:
-    """Name the peers whose operations cost the generator much more CPU than dkv's. It shares cores with the nodes."""
+    """Return a warning that names the systems whose operations cost the load generator much more CPU than dkv's.
+
+    That lowers their throughput, because the generator shares cores with the nodes.
+    """
     costs_us = {
         (cell, system): spread(1e6 * each.generator_cores / each.rate_per_s for each in samples).median
         for cell, system, samples in blocks
@@ -130,7 +137,7 @@ def _in_parts(recording: Recording) -> str:
 
 
 def _remarks(recording: Recording) -> Sequence[str]:
-    """Return the remarks that were recorded during the run, as sentences."""
+    """Return the notes that were recorded in the run's manifest, each formatted as a sentence."""
     remarks = (remark.rstrip(".") for remark in recording.manifest.get("remarks", ()))
     return [f"{remark[0].upper()}{remark[1:]}." for remark in remarks if remark]
 

@@ -29,7 +29,10 @@ Systems = Mapping[str, Sequence[Sample]]
 
 
 def rates(systems: Systems, where: str) -> str:
-    """Word a subtitle such as ``64 in flight: dkv does 18,300/s, 2.60 × etcd (JSON)``; "" if dkv was not measured."""
+    """Return a chart subtitle that compares throughputs, or "" if dkv was not measured.
+
+    An example is ``64 in flight: dkv does 18,300/s, 2.60 × etcd (JSON)``.
+    """
     if OURS not in systems:
         return ""
     beside = []
@@ -42,9 +45,10 @@ def rates(systems: Systems, where: str) -> str:
 
 
 def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -> str:
-    """Word a subtitle such as ``From 3 to 7 nodes dkv keeps 71% of its rate, etcd (JSON) 65%``.
+    """Return a chart subtitle that says how much of its throughput each system keeps from one size to another.
 
-    ``began`` and ``ended`` map systems to their rates at the two sizes. Return "" if no system is in both.
+    An example is ``From 3 to 7 nodes dkv keeps 71% of its throughput, etcd (JSON) 65%``. ``began`` and ``ended`` map
+    systems to their throughputs at the two sizes. Return "" if no system is in both.
     """
     labelled = [
         (wording.style(system).label, f"{statistics.ratio(ended[system], began[system]):.0%}")
@@ -57,9 +61,9 @@ def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -
 
 
 def waits(by_rate: Mapping[int, Systems]) -> str:
-    """Word a subtitle such as ``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``.
+    """Return a chart subtitle such as ``p99 at 2,000/s: dkv 9.11 ms, etcd (JSON) 21.3 ms``.
 
-    It uses the rate that was offered to the most systems, and the highest if there are several.
+    It uses the request rate that was offered to the most systems, and the highest such rate if there are several.
     """
     rate = max(by_rate, key=lambda place: (len(by_rate[place]), place))
     latencies = [
@@ -70,7 +74,7 @@ def waits(by_rate: Mapping[int, Systems]) -> str:
 
 
 def ahead(intervals: Sequence[Interval], label: str) -> str:
-    """Word a subtitle such as ``dkv is ahead of etcd (JSON) in 18 of 22 cells, behind in 2``."""
+    """Return a chart subtitle such as ``dkv is ahead of etcd (JSON) in 18 of 22 cells, behind in 2``."""
     won = sum(interval.is_above_one for interval in intervals)
     lost = sum(interval.is_below_one for interval in intervals)
     unclear = len(intervals) - won - lost
@@ -80,7 +84,10 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
 
 
 BUSY = 64
-"""The number of requests in flight for plots that show only one. Subtitles use the nearest number that was measured."""
+"""The number of requests in flight for plots that show a single level of concurrency.
+
+Subtitles use the nearest number that was measured.
+"""
 
 FOREST_ROWS_MAX = 60
 """The most rows of a forest plot that fit on a screen. The tables have the rest."""
@@ -108,11 +115,14 @@ GROWN = {
     "rate-by-nodes": ("nodes", "as the cluster grows", " nodes"),
     "rate-by-keys": ("keys", "as the keys grow", " keys"),
 }
-"""Maps each figure that is measured at several sizes to the field that varies, a phrase for the title, and its unit."""
+"""The measurements that are taken at several cluster or store sizes, by name.
+
+Each value is the field that varies, a phrase for the chart's title, and the field's unit.
+"""
 
 
 def _by_connections(cells: Cells) -> Iterator[Curves]:
-    """Yield a chart of rate against requests in flight, for each set of two or more cells that differ only in that."""
+    """Yield a chart of throughput against requests in flight, for each set of workloads that differ only in that."""
     groups: dict[Cell, dict[int, Systems]] = {}
     for cell, systems in cells.items():
         groups.setdefault(msgspec.structs.replace(cell, connections=0), {})[cell.connections] = systems
@@ -210,7 +220,7 @@ def _offered(cells: Cells) -> Iterator[Curves]:
 
 
 def _grown(recording: Recording) -> Iterator[Curves]:
-    """Yield a chart of rate against the number of nodes or keys, for each figure in GROWN that has several sizes."""
+    """Yield a chart of throughput against nodes or keys, for each measurement in GROWN that has several sizes."""
     for name, (axis, how, unit) in GROWN.items():
         of = {
             getattr(key, axis): systems
@@ -264,7 +274,9 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
 
 
 def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
-    """Yield a forest plot for each other system, showing the ratio of dkv's rate to that system's in every cell."""
+    """Yield a forest plot for each other system, with the ratio of dkv's throughput to that system's in each
+    workload.
+    """
     peers = sorted({system for systems in cells.values() for system in systems} - {OURS}, key=wording.order)
     for peer in peers:
         rows: list[RatioRow] = []

@@ -39,12 +39,19 @@ IMPORT_S = 120.0
 CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 
 Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
-"""Measures a cluster's rate in the round with the given number. The nodes are paused before and after."""
+"""A function that measures a cluster's throughput in the round with the given number.
+
+The nodes are paused before and after the call.
+"""
 
 COMMANDS_METRIC = "dkv_server_proposals_applied_total"
 """The server metric that confirms a client's count."""
 KEYS_METRIC = "dkv_kv_keys"
-"""The metric that confirms an import. Its keys are all new, and one transaction of many keys counts as one command."""
+"""The server metric that confirms the number of imported keys.
+
+It grows by that number, because all imported keys are new. The count of commands cannot be used, since a transaction of
+many keys counts as one command.
+"""
 
 
 def _plain(operation: str, in_flight: int, connections: int) -> Rate:

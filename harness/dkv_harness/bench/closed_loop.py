@@ -88,7 +88,10 @@ class Turns(msgspec.Struct, frozen=True):
 async def load_in_turn(
     wire: type[Wire[Any]], addresses: list[list[str]], connections: int, traffic: Traffic, duration_s: float
 ) -> list[LoadResult]:
-    """Like ``load``, for each list of addresses in turn. Starting a process for each would take longer than a load."""
+    """Like ``load``, but run the load against each list of addresses in turn, from a single process.
+
+    Starting a process for each list would take longer than the load itself.
+    """
     job = Job(
         wire=_name_of(wire),
         addresses=[],
@@ -150,7 +153,10 @@ class ClosedLoop:
         )
 
     async def _connect(self, connections: list[_Connection]) -> None:
-        """Open the connections, and warm each up with one request, unless ``once`` requires each to be sent once."""
+        """Open the connections, and warm each up with one request.
+
+        The warm-up is skipped if the job has ``once`` set, which requires that each request is sent only once.
+        """
         job = self._job
         loop = asyncio.get_running_loop()
         kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)

@@ -92,7 +92,7 @@ class FigureGroup:
     minutes: float
     what: str
     is_of_load: bool = True
-    """Whether the result depends on the client protocol. If not, etcd is measured once, not by both JSON and gRPC."""
+    """Whether the result depends on the client protocol. If not, etcd is measured once, not over both JSON and gRPC."""
 
 
 GROUPS: Mapping[str, FigureGroup] = {
@@ -279,7 +279,7 @@ def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
 SEEDS = 2**31
 OTHERS_PER_PROCESSOR = 0.5
-"""The load average per processor above which the machine counts as busy before a run."""
+"""The load average per CPU above which the machine counts as busy before a run."""
 
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:

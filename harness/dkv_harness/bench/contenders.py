@@ -38,16 +38,22 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""
 CHECK_S = 5.0
-"""How often ``first_acknowledged`` checks for dead nodes. A usual failover ends sooner, so no check disturbs it."""
+"""How often ``first_acknowledged`` checks for dead nodes.
+
+A normal failover takes less time, so that no check disturbs its measurement.
+"""
 SETTLE_S = 30.0
 """The timeout for a leader that all nodes follow, after nodes were resumed or restarted."""
 STEADY_S = 0.3
-"""A cluster is settled when its leader has not changed for this long, which is a few heartbeats of every system."""
+"""A cluster counts as stable once its leader has not changed for this long, a few heartbeats in every system."""
 POLL_S = 0.02
 ATTEMPT_S = 0.25
 """The timeout of one write attempt in ``first_acknowledged``."""
 OPEN_S_MAX = 4 * ATTEMPT_S
-"""The longest that one write attempt may block, since some apply ATTEMPT_S to each step. It sizes the thread pool."""
+"""The maximum time for which one write attempt may block. It determines the size of the thread pool.
+
+It exceeds ATTEMPT_S because some systems' clients apply that timeout to each step of an attempt.
+"""
 STATUS_S = 1.0
 """The timeout of a single request outside the load. A running node answers within milliseconds."""
 LOG_LINES = 20
@@ -57,7 +63,7 @@ ONE_EACH = sys.maxsize
 
 
 class Unmeasurable(Refused):
-    """The contender refuses the operations of this load. It still runs, and other loads can be measured."""
+    """The system under test refuses the operations of this load. It still runs, and other loads can be measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +174,9 @@ class Contender(ABC):
         await self.system.pause(self.system.nodes)
 
     async def resume_all(self) -> Leader:
-        """Resume all nodes, and wait until the cluster is settled."""
+        """Resume all nodes, and wait until they follow a stable leader that acknowledges a write. Return that
+        leader.
+        """
         await self.system.resume(self.system.nodes)
         return await self.wait_settled()
 
@@ -195,7 +203,10 @@ class Contender(ABC):
         raise Undecided(f"{self.name} has had no steady leader for {SETTLE_S:g} s; {logs}")
 
     async def leader(self) -> Leader | None:
-        """Return the leader if all other nodes follow it, and else None. Without leaders, the first node is taken."""
+        """Return the leader if all other nodes follow it, and otherwise None.
+
+        For a system that has no leaders, the first node is returned.
+        """
         survey = await self.system.survey()
         is_whole = survey.is_leaderless and len(survey.statuses) == len(survey.members)
         name = survey.names[0] if is_whole else survey.claimant if survey.is_unanimous else ""

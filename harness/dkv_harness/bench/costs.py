@@ -34,7 +34,7 @@ COLUMNS = 4
 def sockets(ports: Collection[int], entry: Sequence[str] = ()) -> dict[Socket, int]:
     """Return the bytes sent by each established socket with one of these ports at either end. Raises Refused.
 
-    ``entry`` is the command prefix of the place whose sockets are meant.
+    ``entry`` is the command prefix that runs ``ss`` in the nodes' network namespace.
     """
     if shutil.which("ss") is None:
         raise Refused("ss is not installed, and is needed to measure peer traffic: Debian has it in iproute2")
@@ -118,9 +118,9 @@ def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
 SIZES = (100_000, 1_000_000)
 VALUE_BYTES = 100
 RESTARTS = 3
-"""How often a follower is restarted in each filled cluster."""
+"""How many times a follower is restarted in each cluster that has been preloaded with keys."""
 REST_S = 2.0
-"""The pause after the last key, in which garbage collectors, checkpoints and buffers settle."""
+"""The pause after preloading the last key, which lets garbage collections, checkpoints and flushes finish."""
 POLL_S = 0.01
 START_S_MAX = 120.0
 

@@ -43,7 +43,10 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 NODES = 3
 ATTEMPT_EVERY_S = 0.01
-"""How often a write is tried at each node, which is also the measurement's error. More would slow the election."""
+"""How often a write is tried at each node during a failover, which is also the measurement's error.
+
+More frequent attempts would slow down the election.
+"""
 
 
 async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:
@@ -111,8 +114,9 @@ INSTALL_CELL = Cell(
 USUAL_S = 6.0
 """The duration of the baseline load before the join."""
 INSTALL_BLOCK_S = 1.0
-"""The duration of each block of load during the join. It is short, because the last block counts in full even though
-the join ends within it.
+"""The duration of each period of load while a node joins.
+
+It is short, because the last period counts in full even though the join ends within it.
 """
 JOIN_S_MAX = 300.0
 

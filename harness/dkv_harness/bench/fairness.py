@@ -9,9 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 HOPELESS = 0.4
-"""Trials end when one achieves less than this share of the best rate so far. Noise in a trial explains far less."""
+"""A system's trials of connection counts end when one achieves less than this fraction of the best throughput.
+
+Noise in a trial cannot explain such a large drop.
+"""
 STRAY_REPLIES_MAX = 16
-"""The extra replies that the servers may count: to the test requests before the load, and to reads of their counter."""
+"""How many more replies the servers may count than the load generator.
+
+The extra replies are those to the test requests before the load, and to the reads of the servers' counter.
+"""
 
 
 def candidates(in_flight: int, counts: Iterable[int], nodes: int) -> tuple[int, ...]:
@@ -23,16 +29,16 @@ def candidates(in_flight: int, counts: Iterable[int], nodes: int) -> tuple[int, 
 
 
 def is_past_best(rates_per_s: Mapping[int, float]) -> bool:
-    """Return whether trials can end, because the fewest connections so far were already far slower than the best.
+    """Return whether the trials can end, because the smallest connection count so far was far slower than the best.
 
-    ``rates_per_s`` maps numbers of connections to rates. Trying fewer is costly: a server that handles a connection's
-    requests one by one would need seconds to answer those in flight at the trial's end.
+    ``rates_per_s`` maps numbers of connections to throughputs. Trying even fewer connections is costly: a server that
+    handles a connection's requests one by one would need seconds to answer those in flight at the trial's end.
     """
     return rates_per_s[min(rates_per_s)] < HOPELESS * max(rates_per_s.values())
 
 
 def best(rates_per_s: Mapping[int, float]) -> int:
-    """Return the number of connections with the highest rate; the smallest if there is a tie."""
+    """Return the number of connections with the highest throughput, or the smallest such number if there is a tie."""
     return max(sorted(rates_per_s), key=rates_per_s.__getitem__)
 
 

@@ -23,7 +23,10 @@ from dkv_harness.cluster.processes.process import die_with_parent, without_setti
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
-"""The time that a generator gets beyond its load: to start, connect, await the last replies and write its result."""
+"""The time that a load generator gets in addition to the load's duration.
+
+It needs that time to start, connect, await the last replies and write its result.
+"""
 
 NAME = "the load generator"
 

@@ -1,7 +1,7 @@
-"""The hosts of a benchmark's nodes, whose delays come from outside, and so by the same means for every system.
+"""Sets up network and disk delays for a benchmark's nodes, outside the nodes and so equally for every system.
 
-For ``--round-trip`` the nodes run in the kernel's network, and its relay holds the packets between them. For
-``--flush`` each node runs under ``slow_flushes``. The load's own packets are not delayed.
+For ``--round-trip``, the nodes run in a ``KernelNetwork``, whose relay delays the packets between them. For
+``--flush``, each node runs under ``slow_flushes``. The load generator's own packets are not delayed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ RELAY_COST = "One thread delays all packets between nodes. It takes CPU time, wh
 
 @dataclass(frozen=True, slots=True)
 class Hosts:
-    """The network of all clusters, or None for loopback, and the command prefix of every node."""
+    """The environment of a benchmark's nodes: their network (None for loopback), and a prefix for their commands."""
 
     kernel: KernelNetwork | None = None
     entry: tuple[str, ...] = ()
@@ -30,9 +30,10 @@ LOOPBACK = Hosts()
 
 @contextmanager
 def hosts_with(round_trip_s: float | None, flush_s: float | None, command: Sequence[str]) -> Iterator[Hosts]:
-    """Yield hosts with these delays. Raises Refused if this machine cannot make one of them.
+    """Yield an environment for nodes with these network and flush delays. Raises Refused if that is impossible here.
 
-    For a round trip, this process is first replaced by ``command``, its own command line, in a new network namespace.
+    For a round-trip delay, this process first re-executes ``command``, its own command line, in a new network
+    namespace.
     """
     entry: tuple[str, ...] = ()
     if flush_s:

@@ -20,15 +20,17 @@ from dkv_harness.generators.link import connect
 from dkv_harness.results.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""Before a load, one request of each kind is sent as a trial. Only the load's first TRIED_AMONG requests are searched
-for kinds, since a later request may depend on many earlier ones.
+"""How many of a load's first requests are searched for distinct kinds of request.
+
+Before the load, one request of each kind is sent as a trial. Later requests are not searched, since they may depend on
+many earlier ones.
 """
 VERB = re.compile(rb'\{"cmd":"\w+"')
 """Matches the start of a body, which distinguishes dkv's sets from its gets. Other systems' requests differ by path."""
 
 
 class HttpContender(Contender):
-    """A contender that is put under load over HTTP/1.1."""
+    """A system under test that is put under load over HTTP/1.1."""
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         """Send one set, in a form that a follower accepts too, and return whether it was acknowledged."""
@@ -46,7 +48,10 @@ class HttpContender(Contender):
     async def load(
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
     ) -> LoadResult:
-        """Check that each kind of request succeeds, then run the load. A load of errors is fast, but meaningless."""
+        """Check that each kind of request succeeds, then run the load.
+
+        Without the check, a system that only returns errors would get a high but meaningless throughput.
+        """
         await self.check_accepted(addresses, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
@@ -100,8 +105,9 @@ def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | 
 CONNECTIONS = 8
 """The number of connections that preload keys: enough to fill the servers' batches, too few to overload them."""
 BATCH_BYTES_MAX = 256 << 10
-"""The most bytes of values in one request. It is below every system's limit, the lowest of which is etcd's: 1.5 MiB,
-counted in base64.
+"""The maximum size of the values in one preloading request.
+
+It is below every system's limit. The lowest limit is etcd's 1.5 MiB, which counts the values in base64.
 """
 ATTEMPTS = 20
 PAUSE_S = 0.2

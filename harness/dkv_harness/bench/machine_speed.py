@@ -21,11 +21,17 @@ from dkv_harness.results.recording import Recording, RunFiles
 from dkv_harness.results.statistics import Spread, spread
 
 MANIFEST_KEY = "bare_http_per_s"
-"""The manifest's key for the bare HTTP server's requests per second, measured before each cell."""
+"""The manifest's key for the requests per second of an HTTP server that does no work.
+
+This measure of the machine's speed is taken before each workload.
+"""
 
 
 def bare_rate(recording: Recording) -> Spread | None:
-    """Return the bare server's measured rates from all parts of the run; None if it was never measured."""
+    """Return the machine's speed over all parts of the run, or None if it was never measured.
+
+    The speed is the throughput of an HTTP server that does no work.
+    """
     found = list(_recorded_rates(recording))
     return spread(found) if found else None
 
@@ -43,7 +49,10 @@ WORKLOAD = Cell(operation="set", target="leader", connections=BUSY)
 
 @asynccontextmanager
 async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[None]]]:
-    """Start the bare server, and yield a function that measures its rate and records it. Raises HarnessError."""
+    """Start an HTTP server that does no work, and yield a function that measures and records its throughput.
+
+    Raises HarnessError.
+    """
     load = traffic.generate(WORKLOAD, DkvDialect(), random.Random(0))
     rates = list[float]()
     async with _running_bare_server() as address:

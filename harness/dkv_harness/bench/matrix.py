@@ -19,26 +19,38 @@ from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)
 BUSY = 64
-"""The number of requests in flight where only one number is measured. With this many or more, the rate is limited by
-the CPU and not by the disk.
+"""The number of requests in flight for workloads that are measured at only one level of concurrency.
+
+With this many or more, the throughput is limited by the CPU and not by the disk.
 """
 FEW = 4
-"""The number of writers that stands for a typical application. Their throughput depends on how commits are shared."""
+"""The number of concurrent writers that represents a typical application.
+
+The throughput of so few writers depends on how well their writes share commits.
+"""
 KEYS = 1_000
 MANY_KEYS = 1_000_000
 KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
-"""The size of a YCSB record: ten fields of 100 bytes. The size is part of a cell's identity, so ``compare`` never pairs
-these cells with the "YCSB" cells of stored runs that had 16-byte values and another key distribution.
+"""The size of a YCSB record: ten fields of 100 bytes.
+
+Older stored runs have "YCSB" workloads with 16-byte values and another key distribution. The value size is part of a
+workload's identity, so ``compare`` never pairs those with the current ones.
 """
 BATCH = 100
 PAGE = 100
 """The number of keys that one scan reads."""
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
-"""The rates of open loops. Every compared system serves them on two cores, so no queue distorts the latencies."""
+"""The request rates that open-loop workloads offer.
+
+Every compared system can serve these rates on two cores, so no queue distorts the latencies.
+"""
 SHARE = 0.16
-"""A node's share of a core where growth is measured. On two cores, nine such nodes leave room for a light generator."""
+"""The fraction of a core to which each node is limited when throughput is measured against cluster size.
+
+On two cores, nine such nodes leave enough CPU for a light load generator.
+"""
 READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
 """The percentage of reads in each mixed load. These loads cycle through the keys, without a skew."""
 MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
@@ -58,7 +70,7 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
 }
 """For each system, the pairs of (kind of operation, read level) that it supports."""
 CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
-"""The systems that get no open loop, because that load generator speaks only HTTP/1.1."""
+"""The systems that are not measured in an open loop, because the open-loop generator speaks only HTTP/1.1."""
 WHOLE_SINCE = (0, 5)
 """The first version of dkv that has every operation."""
 
@@ -120,7 +132,10 @@ def full() -> tuple[Cell, ...]:
 
 
 def builds() -> tuple[Cell, ...]:
-    """Return the cells in which builds are compared: one writer, a few, and the three main paths under load."""
+    """Return the workloads in which builds of dkv are compared.
+
+    They are sets by one writer and by a few and, under full load, sets and gets at the leader and sets at a follower.
+    """
     return _set(1), _set(FEW), _set(BUSY), _get("leader", BUSY), _set(BUSY, "follower")
 
 

@@ -1,8 +1,8 @@
 """The open-loop HTTP load generator: it starts operations at a constant rate, whether or not replies have come.
 
 Latency counts from an operation's scheduled start, so a pause of the system shows in every operation that was due
-during it. A due operation takes a free connection or waits for one, and that wait is the system's fault. Any further
-delay before it is sent is the generator's own lag, which is reported if it exceeds LATE_MS_MAX.
+during the pause. A due operation takes a free connection or waits for one, and that wait is attributed to the system
+under test. Any further delay before it is sent is the generator's own lag, which is reported if it exceeds LATE_MS_MAX.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from dkv_harness.results.statistics import p99_ms
 from dkv_harness.runtime import linux
 
 TICK_NS_MIN = 200_000
-"""The shortest timer period. Over 5,000 wake-ups per second would only cost CPU; all due requests go in one tick."""
+"""The shortest period of the load generator's timer.
+
+More than 5,000 wake-ups per second would only cost CPU, since each tick sends all requests that are due.
+"""
 
 
 class PeriodicTimer:
@@ -53,8 +56,9 @@ class PeriodicTimer:
 
 NAME = "open loop of dkv-harness"
 LATE_MS_MAX = 1.0
-"""If more than 1 % of the operations are sent with a lag above this, the generator reports that the measured latencies
-include its own delay.
+"""The limit on the load generator's own delay in sending an operation.
+
+If more than 1 % of the operations exceed it, the generator reports that the measured latencies include its own delay.
 """
 NS_PER_S = 1_000_000_000
 

@@ -1,6 +1,8 @@
-"""``bench --figures overview``: what one client waits, what 4 and 64 get done, and what writers cost a reader.
+"""Implements ``bench --figures overview``, a short set of headline measurements.
 
-A client has a connection of its own, and one request in flight. Unlike in a matrix, no system pipelines or multiplexes.
+It measures the latency of one client, the throughput of 4 and of 64 clients, and how much writers slow down a reader.
+Each client has its own connection, and one request in flight. Unlike in ``bench --matrix``, no system pipelines or
+multiplexes requests.
 """
 
 from __future__ import annotations
@@ -21,12 +23,16 @@ from dkv_harness.results.measurements import Cell
 NODES = 3
 VALUE_BYTES = KIB
 WRITERS = 8
-"""So many keep a flush under way at nearly all times."""
+"""The number of writers that run beside the measured reader. This many keep the disk flushing at nearly all times."""
 UNITS = {"rate": "/s", "mean": "ms", "p99": "ms"}
 
 
 class Load(NamedTuple):
-    """A cell, the keys of UNITS that are recorded of it, and a cell that runs beside it unmeasured."""
+    """One workload of the overview.
+
+    ``cell`` is the measured workload, and ``figures`` names the results to record (keys of UNITS). ``beside`` is an
+    optional second workload that runs at the same time and is not measured.
+    """
 
     cell: Cell
     figures: tuple[str, ...]
@@ -51,8 +57,10 @@ LOADS = {
     "follower-set": Load(_sets(BUSY, "follower"), ("rate", "p99")),
     "large-set": Load(_sets(BUSY, value_bytes=64 * KIB, keys=BUSY), ("rate", "p99")),
 }
-"""The large values come last, because they leave work behind. One client's latency is a mean: it sends nothing while it
-waits, so a median would hide even long waits.
+"""The workloads of the overview by name, in the order in which they are measured.
+
+The large values come last, because they leave the systems with background work. A single client's latency is reported
+as a mean. It sends nothing while it waits, so a median would hide even long waits.
 """
 
 

@@ -1,4 +1,4 @@
-"""The requests that the benchmark of sharding has a ``RoutedLoad`` send. Pure."""
+"""Builds the requests that a ``RoutedLoad`` sends in the sharding benchmark. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEYS = 100 * SLOTS
 VALUE = "v" * 16
 BATCH = 100
 DRAWN = 200_000
-"""The number of sets that are drawn in advance. The sequence then repeats."""
+"""The number of random set requests that are generated in advance. The sequence then repeats."""
 
 
 def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:

@@ -32,12 +32,15 @@ from dkv_harness.results.statistics import US_PER_MS, histogram
 
 PERCENTILES = (50, 90, 99, 99.9, 100)
 BESIDE_MARGIN_S = 0.3
-"""A second load begins this much earlier and ends this much later, since generators take unequal times to start."""
+"""How much earlier a background load begins than the measured load, and how much later it ends.
+
+The margin is needed because the two load generators take different times to start.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class BlockResult:
-    """The result of one block: the generator's counts, the nodes' CPU use, and the load average before the block."""
+    """The result of one period of load: the generator's counts, the nodes' CPU use, and the load average before it."""
 
     counted: LoadResult
     used: Cores
@@ -46,7 +49,7 @@ class BlockResult:
     served: int | None = None
     """The number of replies by the servers' own counter; None if the system has none."""
     beside: LoadResult = field(default_factory=LoadResult)
-    """The counts of a second load, which ran meanwhile."""
+    """The counts of the background load that ran at the same time, if there was one."""
 
     @property
     def rate_per_s(self) -> float:
@@ -56,7 +59,7 @@ class BlockResult:
 async def measure(
     contender: Contender, leader: Leader, cell: Cell, rng: random.Random, duration_s: float, connections: int = 0
 ) -> BlockResult:
-    """Run one block of load on a contender that has a stable leader and its keys. Raises HarnessError.
+    """Run one period of load on a cluster that has a stable leader and preloaded keys. Raises HarnessError.
 
     If ``connections`` is 0, each request in flight gets its own connection.
     """
@@ -123,23 +126,25 @@ def sample(contender: Contender, cell: Cell, number: int, started_s: float, meas
 
 WARM_UP = 0
 WARM_UP_S_MAX = 2.0
-"""The longest warm-up for one cell, which is enough to open connections and fill caches."""
+"""The maximum warm-up time for one workload, which is enough to open connections and fill caches."""
 WITH_JIT = frozenset({"zookeeper"})
 JIT_FIRST_S = 40.0
 JIT_LATER_S = 6.0
-"""The warm-ups of a system on a JVM: JIT_FIRST_S before its first cell, and JIT_LATER_S before each new operation. A
-JVM interprets code until it has run often enough, and its compilers compete for the cores. ZooKeeper's rate of sets
-still doubled after ten seconds.
+"""The warm-up times of a system on a JVM.
+
+JIT_FIRST_S applies before its first workload, and JIT_LATER_S before each new kind of operation. A JVM interprets code
+until it has run often enough, and its compilers compete for the cores. ZooKeeper's throughput of sets still doubled
+after ten seconds.
 """
 TRIALS = 4
-"""About how many numbers of connections a system tries, each for half a warm-up.
+"""The approximate number of connection counts that a system tries, each for half of the warm-up time.
 
 TRIALS, AROUND_S, START_S, CALIBRATION_S and LOAD_PER_S serve only to estimate a run's duration.
 """
 CHOICES = "connections_tried"
-"""The manifest's key for the rate that each system reached in each cell with each number of connections it tried."""
+"""The manifest's key for each system's throughput in each workload with each number of connections that it tried."""
 AROUND_S = 0.9
-"""The measured overhead of a block: resuming, finding the leader, and preparing and reading the load."""
+"""The measured overhead of one period of load: resuming, finding the leader, and preparing and evaluating the load."""
 START_S = 4.0
 """The measured time to start one system and preload its keys."""
 CALIBRATION_S = 1.3
@@ -164,7 +169,10 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class MatrixStage:
-    """The blocks measured on one set of clusters, one per system, each with ``nodes`` nodes and ``keys`` keys."""
+    """The periods of load (*blocks*) that are measured on one set of clusters.
+
+    The set has one cluster per system, each with ``nodes`` nodes and ``keys`` keys.
+    """
 
     nodes: int
     keys: int
@@ -193,7 +201,8 @@ def stages(
 def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[MatrixStage, ...]:
     """Return the stages still to be measured, given the samples already recorded in ``taken``.
 
-    Systems are compared within a round, so if any system lacks a round, all repeat it under a new number.
+    Systems are compared within a round. So if any system lacks a round, all systems repeat that round under a new
+    number.
     """
     found = []
     for stage in stages:
@@ -235,9 +244,10 @@ def block_s(block: Block, seconds: float) -> float:
 
 
 def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, float]:
-    """Return the cell to run for a block, and for how many seconds. A JVM's warm-up is longer, with more in flight.
+    """Return the workload to run for a planned period of load, and for how many seconds.
 
-    ``is_first`` is true for a system's first block since it was started.
+    The warm-up of a system on a JVM is longer, and has more requests in flight. ``is_first`` is true for a system's
+    first period of load since it was started.
     """
     if block.counts or block.system not in WITH_JIT:
         return block.cell, block_s(block, seconds)
@@ -267,13 +277,13 @@ def _operation(block: Block) -> tuple[str, str, str, str]:
 
 
 ATTEMPTS = 5
-"""How often a block is tried before it is given up."""
+"""How many times a period of load is attempted before its measurement is given up."""
 BUSY_GENERATOR = 0.9
-"""If the load generator uses more than this share of its one core, it may be what limits the rate."""
+"""If the load generator uses more than this fraction of its one core, it may be what limits the throughput."""
 
 
 class Unreliable(HarnessError):
-    """Every attempt at a block had to be discarded."""
+    """A measurement is missing because the results of all its attempts had to be discarded."""
 
 
 async def load_settled(
@@ -286,11 +296,12 @@ async def load_settled(
     *,
     beside: Cell | None = None,
 ) -> tuple[BlockResult, float]:
-    """Resume the contender, measure one block, and pause it again. Return the result and its start time.
+    """Resume the cluster, measure one period of load, and pause it again. Return the result and its start time.
 
-    The block is retried if the leader changed or the counters disagree. ``number`` is the round, which seeds the
-    requests. Raises Unreliable after ATTEMPTS tries, Unmeasurable if the load is refused, and HarnessError for other
-    failures. ``beside`` is a second load for the same nodes.
+    The measurement is retried if the leader changed, or if the servers' count of replies disagrees with the load
+    generator's. ``number`` is the round, which seeds the requests. ``beside`` is a background load for the same nodes.
+
+    Raises Unreliable after ATTEMPTS tries, Unmeasurable if the load is refused, and HarnessError for other failures.
     """
     run_block: Callable[..., Awaitable[BlockResult]] = measure
     if beside is not None:
@@ -351,9 +362,9 @@ async def choose_connections(runner: Runner, contender: Contender, leader: Leade
 
 
 class MatrixRun:
-    """Measures the stages of a matrix, in blocks of ``seconds``.
+    """Measures the stages of a benchmark matrix, in periods of load that last ``seconds``.
 
-    ``calibrate`` measures the machine's speed. It is called before each cell, while all contenders are paused.
+    ``calibrate`` measures the machine's speed. It is called before each workload, while all clusters are paused.
     """
 
     def __init__(
@@ -409,9 +420,9 @@ class MatrixRun:
             self._runner.remark(str(error))
 
     async def _warm_up(self, contender: Contender, block: Block) -> int:
-        """Warm a contender up for a cell, and return its fastest number of connections.
+        """Warm up a cluster for a workload, and return the number of connections with which it is fastest.
 
-        If it has run this operation before, the trials of connections are warm-up enough.
+        If the cluster has run this operation before, trying the numbers of connections is the only warm-up.
         """
         cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
         await contender.resume_all()

@@ -25,19 +25,19 @@ from dkv_harness.results.recording import RunFiles
 Item = TypeVar("Item")
 
 STALL_S = 1.0
-"""A flush that is delayed this long is not explained by load: the machine, or its disk, has stalled."""
+"""A flush that is delayed this long means that the machine or its disk has stalled. Load alone cannot explain it."""
 ATTEMPTS = 5
 """How often a measurement is tried if the machine stalls during it."""
 
 Make = Callable[[str, int, str], Contender]
-"""Creates a contender, not yet started, from a system's name, a number of nodes and a directory name."""
+"""Creates a cluster under test, not yet started, from a system's name, a number of nodes and a directory name."""
 
 
 @dataclass(frozen=True)
 class Runner:
-    """Starts and stops contenders, and records results.
+    """Starts and stops the clusters under test, and records results.
 
-    ``seed`` seeds all random draws. ``broken`` names each ``part`` that failed.
+    ``seed`` seeds all random draws. ``broken`` lists the parts of the run that failed (see ``part``).
     """
 
     make: Make
@@ -45,7 +45,7 @@ class Runner:
     progress: Progress
     seed: int
     block_s: float = 1.0
-    """The value of ``--seconds``, for the groups of figures that do not fix their own duration of load."""
+    """The value of ``--seconds``: the duration of a period of load, for measurements that do not set their own."""
     broken: list[str] = field(default_factory=list)
     began_s: float = field(default_factory=time.monotonic)
 
@@ -107,7 +107,7 @@ class Runner:
             await self._end([contender])
 
     async def _started(self, system: str, nodes: int, what: str) -> Contender:
-        """Start a contender, retrying after stalls. Each attempt has its own directory, so no logs are lost."""
+        """Start a cluster, retrying if the machine stalled. Each attempt has its own directory, so no logs are lost."""
 
         async def start() -> Contender:
             names = (f"{system}-{nodes}-{what}{more}" for more in ("", *(f"-{number}" for number in range(2, 100))))
@@ -126,9 +126,10 @@ class Runner:
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
-        """Stop the contenders and delete their directories, unless a node crashed or a HarnessError is propagating.
+        """Stop the clusters, and delete their directories unless a node crashed or a HarnessError is propagating.
 
-        It is called while exceptions propagate. If none does and a node has crashed, it raises HarnessError.
+        This also runs while an exception propagates. If there is no exception and a node has crashed, it raises
+        HarnessError.
         """
         ending = sys.exception()
         await asyncio.gather(*(contender.system.stop() for contender in contenders))
@@ -152,13 +153,15 @@ class Runner:
         self.progress.sample(sample)
 
     def figure(self, system: str, name: str, number: int, value: float, unit: str, **more: Any) -> None:
-        """Record a figure, and show it. ``number`` is its round; ``more`` has further fields of ``Figure``."""
+        """Record and show a single measurement. ``number`` is its round, and ``more`` has further fields of
+        ``Figure``.
+        """
         figure = Figure(system=system, name=name, round=number, value=value, unit=unit, **more)
         self.files.figure(figure)
         self.progress.figure(figure)
 
     def remark(self, sentence: str) -> None:
-        """Add a sentence to the summary's caveats, and show it."""
+        """Add a note to the warnings in the run's summary, and show it."""
         self.files.add("remarks", sentence)
         self.progress.say(sentence)
 

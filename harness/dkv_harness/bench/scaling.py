@@ -1,7 +1,7 @@
-"""The groups of ``bench --figures`` that vary one thing: the number of nodes, of keys, or the offered rate.
+"""The groups of ``bench --figures`` that vary the number of nodes, the number of keys, or the offered rate.
 
-Here the sizes of one system are compared with each other, so they must be measured close together in time: every size
-is measured in each round. The load is sets of 16 bytes at the leader, on 64 connections.
+These compare one system with itself at different sizes, so the sizes must be measured close together in time. Every
+size is therefore measured in each round. The load is sets of 16 bytes at the leader, on 64 connections.
 """
 
 from __future__ import annotations
@@ -86,16 +86,19 @@ OPEN = msgspec.structs.replace(CLOSED, loop=Loop.OPEN)
 CLOSED_S = 3.0
 OFFERED_S = 4.0
 SHARES = (0.25, 0.5, 0.75)
-"""The offered rates, as shares of the closed-loop rate. At the full rate the queue would grow without bound."""
+"""The request rates to offer, as fractions of the closed-loop throughput.
+
+At the full throughput the queue would grow without bound.
+"""
 APART = 1.2
-"""A faster system gets an extra rate only if that is more than APART times the highest rate that all systems get."""
+"""A faster system is offered an extra rate only if that rate exceeds the highest common rate by this factor."""
 
 
 def rates(closed_per_s: Mapping[str, float]) -> dict[str, list[int]]:
-    """Return the rates to offer to each system, in ascending order, given each system's closed-loop rate. Pure.
+    """Return the request rates to offer to each system, ascending, given each system's closed-loop throughput.
 
-    All systems get SHARES of the slowest system's rate, so that their latencies can be compared. Faster systems also
-    get SHARES of their own rate.
+    All systems are offered the fractions SHARES of the slowest system's throughput, so that their latencies can be
+    compared. Faster systems are also offered these fractions of their own throughput.
     """
     slowest = min(closed_per_s.values())
     common = [_round(share * slowest) for share in SHARES]

@@ -43,10 +43,14 @@ CLIENTS = 64
 MANY_CLIENTS = 256
 MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
-"""The Zipf exponent of ``hot``. The hottest key gets a fifth of all sets, which is one node's fair share of five."""
+"""The Zipf exponent of the skewed load in ``hot``.
+
+The hottest key gets a fifth of all sets, which is the fair share of one node out of five.
+"""
 BALANCING_BLOCKS = 11
-"""How long balancing runs under load before it is measured, in block lengths. By default that is 33 s, in which the
-cluster checks for hot slots three times.
+"""How long the cluster may balance itself under load before it is measured, as a multiple of ``--seconds``.
+
+By default that is 33 s, in which the cluster checks for hot slots three times.
 """
 SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
@@ -55,11 +59,12 @@ LIMITED_WARM_S = 0.5
 limit a set takes up to 0.2 s.
 """
 BUSIEST_MIN = 0.9
-"""The fraction of its CPU quota (SHARE) that the busiest node must use for a block of ``growth`` to count. Below that,
-the load generator, the disk or other programs limit the rate.
+"""The fraction of its CPU quota (SHARE) that the busiest node must use for a sample of ``growth`` to count.
+
+Below that, the load generator, the disk or other programs limit the throughput.
 """
 ATTEMPTS = 3
-"""How often a block is tried before it is given up."""
+"""How many times a period of load is attempted before its measurement is given up."""
 
 
 def percentile_ms(latencies_s: Iterable[float], percent: int) -> float:
@@ -72,7 +77,10 @@ def shares_used(block: RoutedBlock) -> list[float]:
 
 
 class ShardingBenchmark:
-    """Measures the parts of the matrix. ``block_s`` is the duration of a block. All parts raise HarnessError."""
+    """Measures the parts of ``bench --matrix shards``. All parts raise HarnessError.
+
+    ``block_s`` is the duration of one period of load.
+    """
 
     def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
         self._runner = runner
@@ -108,7 +116,7 @@ class ShardingBenchmark:
             self._note_shares(nodes, "uniform", block)
 
     async def placement(self) -> None:
-        """Measure an idle cluster's CPU use and how evenly it is placed, and what moves when a node joins."""
+        """Measure an idle cluster's CPU use, how evenly its replicas are spread, and what moves when a node joins."""
         for system in SHAPES:
             async with self._up(system, "placement") as nodes:
                 before = await nodes.wait_placed()
@@ -150,9 +158,9 @@ class ShardingBenchmark:
                 self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
     async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> RoutedBlock:
-        """Measure one block that lasts while the slots in MOVED each move once.
+        """Measure one period of load, which lasts until each slot in MOVED has moved once.
 
-        Append each of those slots' longest set latency to ``pauses_s``.
+        Append the longest set latency of each of those slots to ``pauses_s``.
         """
         async with nodes.loaded(work, clients) as load:
             block = await nodes.measure(load, _move_slots(nodes))

@@ -1,10 +1,11 @@
 """``bench --matrix builds``: measures builds of dkv in short slices of load that alternate between their clusters.
 
-A machine's speed changes within seconds, so two slices of a fifth of a second see nearly the same machine. The idle
-clusters are not paused, because resuming one takes longer than a slice.
+A machine's speed changes within seconds, so it is nearly the same in two consecutive slices of a fifth of a second. The
+idle clusters are not paused, because resuming one takes longer than a slice.
 
 Two clusters of one build can differ by a few per cent for as long as they run. So each round starts new clusters, and
-gives one sample for each build and cell. Intervals are computed over the rounds, and never over the slices.
+gives one sample for each build and workload. Confidence intervals are computed over the rounds, and never over the
+slices.
 """
 
 from __future__ import annotations
@@ -41,18 +42,32 @@ QUESTION = "Is this dkv slower than another build?"
 METHOD = "new clusters in each round; slices of 0.2 s in turn, without the turns with the least and greatest ratios"
 SLICE_S = 0.2
 SAMPLE_S = 2.0
-"""The default of ``--seconds``: the load on each build in one cell and round."""
+"""The default of ``--seconds``: the total duration of load on each build, per workload and round."""
 TRIMMED_SHARE = 0.2
-"""The share of the turns that is left out at each end, by their ratios. A short disturbance hits one side of a turn."""
+"""The fraction of turns with the highest ratios between the builds that is discarded, and likewise the lowest.
+
+A *turn* is one short slice of load on each build. A short disturbance hits only one build in a turn, and so distorts
+that turn's ratio.
+"""
 AROUND_S = 0.3
 START_S = 4.0
-"""About how long a cell takes beside its slices, and a cluster's start and end. They serve only for estimates."""
+"""The approximate overheads that are used to estimate a run's duration.
+
+AROUND_S is the time that a workload takes in addition to its slices of load. START_S is the time to start and stop a
+cluster.
+"""
 RUN_S_MAX = 270.0
-"""While noise leaves the verdict open, rounds are added that should end by this time, well within five minutes."""
+"""The time limit for adding rounds while the results are too noisy for a verdict.
+
+A round is added only if it should end by this time, which keeps a run well within five minutes.
+"""
 ATTEMPTS = 2
 
 Slices = Mapping[str, Sequence[LoadResult]]
-"""Each build's slices of one cell and round. Those with the same index are a turn."""
+"""For each build, the results of its short slices of load in one workload and round.
+
+The slices with the same index ran back to back, and form a *turn*.
+"""
 
 
 def round_s(cells: int, builds: int, sample_s: float) -> float:
@@ -61,7 +76,10 @@ def round_s(cells: int, builds: int, sample_s: float) -> float:
 
 
 def usual_turns(slices: Slices) -> list[int]:
-    """Return the turns without those in which this dkv did best and worst beside the others. Pure."""
+    """Return the indexes of the turns to keep, where a *turn* is one slice of load on each build.
+
+    The turns in which this build of dkv did best and worst relative to the other builds are left out.
+    """
 
     def ratio(turn: int) -> float:
         rates = {build: each[turn].completed / each[turn].duration_s for build, each in slices.items()}
@@ -95,7 +113,10 @@ def _complete_rounds(taken: Collection[Taken], builds: Sequence[str], cell: Cell
 
 @dataclass(frozen=True, slots=True)
 class SlicedRun:
-    """Measures ``cells``, with ``sample_s`` of load for each build. With a ``tolerance``, it may add rounds."""
+    """Compares builds of dkv in the workloads ``cells``, with ``sample_s`` of load for each build.
+
+    With a ``tolerance``, it may add rounds while the results are too noisy for a verdict.
+    """
 
     cells: Sequence[Cell]
     sample_s: float
@@ -126,7 +147,10 @@ class SlicedRun:
         self._check_measured(runner)
 
     def _check_measured(self, runner: Runner) -> None:
-        """Raise Unreliable if a cell has no sample. It has no row either, so the other cells alone would decide."""
+        """Raise Unreliable if some workload has no sample.
+
+        That workload would be missing from the comparison, so the other workloads alone would decide the verdict.
+        """
         measured = {sample.cell for sample in recording.read(runner.files.path).samples}
         if lost := [matrix.name(cell) for cell in self.cells if cell not in measured]:
             raise Unreliable(f"no round could measure {', '.join(lost)}, so the comparison is incomplete")
@@ -156,7 +180,7 @@ class SlicedRun:
                     runner.remark(f"{what}: {flaw}, so these samples were discarded")
 
     async def _cell(self, runner: Runner, clusters: Sequence[HttpContender], cell: Cell, number: int) -> str:
-        """Record each build's sample, or return why the slices cannot be used."""
+        """Measure one workload on all builds, and record the samples. Return "", or why the results cannot be used."""
         load = traffic.generate(cell, clusters[0].dialect, random.Random(f"{runner.seed} {number}"))
         started_s = runner.elapsed_s
         load_average = os.getloadavg()[0]

@@ -92,7 +92,10 @@ def _rows(cell: Cell, systems: Mapping[str, Sequence[Sample]], rng: Random) -> I
 
 
 def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: Random) -> str:
-    """Format dkv's ratio to another system: of rates, or of p99 in an open loop, where all get the same rate."""
+    """Format the ratio of dkv's throughput to another system's.
+
+    In an open loop all systems get the same request rate, so the ratio of their p99 latencies is used instead.
+    """
     of = statistics.p99 if cell.loop is Loop.OPEN else statistics.rate
     paired = statistics.pairs(systems.get(OURS, ()), systems[peer], of)
     values = statistics.ratios(paired)
@@ -130,7 +133,10 @@ def figures_table(recording: Recording, rng: Random) -> str:
 
 
 def _figure_ratio(ours: Sequence[Figure], theirs: Sequence[Figure], rng: Random) -> str:
-    """Format the median of the rounds' own ratios or, for figures of different parts, the ratio of the medians."""
+    """Format the ratio of two systems' single measurements, as the median of the per-round ratios.
+
+    If they were measured in different parts of the run, the ratio of their medians is used instead.
+    """
     if ratios := statistics.figure_ratios(ours, theirs):
         return wording.ratio(ratios.median, of_median(ratios.values, rng))
     own = spread(figure.value for figure in ours)
@@ -139,7 +145,7 @@ def _figure_ratio(ours: Sequence[Figure], theirs: Sequence[Figure], rng: Random)
 
 
 def figure_label(key: FigureKey) -> str:
-    """Label a figure: ``restart of a node → it serves again, 3 nodes, 1,000,000 keys``."""
+    """Return a measurement's label, such as ``restart of a node → it serves again, 3 nodes, 1,000,000 keys``."""
     keys = f", {key.keys:,} keys" if key.keys else ""
     return f"{wording.figure_name(key.name).label}, {counted(key.nodes, 'node')}{keys}"
 

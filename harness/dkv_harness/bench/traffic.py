@@ -23,19 +23,24 @@ if TYPE_CHECKING:
     import random
 
 DRAWS = 50_000
-"""The number of operations in a randomly drawn order. A block of four seconds repeats it once or twice."""
+"""The number of operations in a randomly drawn sequence. Four seconds of load repeat it once or twice."""
 DISTINCT_MAX = 50_000
-"""The most keys that requests cycle through. If the store has more, this many are sampled at random."""
+"""The maximum number of keys that requests cycle through. If the store has more, this many are sampled at random."""
 RECENT_AFTER = 1_000
 """An inserted key is used no earlier than this many operations after its insert, so that it exists by then."""
 PLACES = 65_521
-"""The number of offsets in the random text of ``Values``. It is prime, so that checksums spread over all offsets."""
+"""The number of possible offsets at which a value starts in the random text of ``Values``.
+
+A key's checksum modulo this number selects the offset. It is prime, so that keys spread over all offsets.
+"""
 _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 @dataclass(frozen=True)
 class Traffic:
-    """The requests of one block. ``order`` has indices into ``requests``, and a generator cycles through it."""
+    """The requests of one period of load. ``order`` has indices into ``requests``, and a generator cycles
+    through it.
+    """
 
     requests: tuple[Request, ...]
     order: tuple[int, ...]
@@ -144,7 +149,9 @@ def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tu
     room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100
 
     def name(record: int) -> str:
-        """Return a record's key. An inserted one sorts randomly among the others, so that scans find it."""
+        """Return a record's key. The key of a newly inserted record sorts at a random position, so that scans
+        find it.
+        """
         return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{infix}{record}"
 
     def drawn(there: int) -> int:

@@ -46,7 +46,10 @@ class _Countdown:
 
 
 class _Watcher(asyncio.Protocol):
-    """One watch stream. It is a protocol, because a hundred asyncio tasks would add more delay than the system has."""
+    """One watch stream.
+
+    It is an ``asyncio.Protocol``, because a hundred asyncio tasks would add more delay than the measured system does.
+    """
 
     def __init__(self, countdown: _Countdown) -> None:
         self._countdown = countdown

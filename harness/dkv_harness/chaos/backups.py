@@ -32,7 +32,11 @@ AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
 OWN_KEYS = 8
 WRITE_EVERY_S = 0.02
-"""Where neither the history nor an owner knows what the store holds, an extra client writes a few keys of its own."""
+"""The number of keys that an extra client writes, and the pause between its writes.
+
+This client gives the backups known contents to be checked against. It runs only if neither the recorded history nor an
+*owner* (the only writer of a prefix) knows what the store holds.
+"""
 
 
 def backups_for(duration_s: float) -> int:
@@ -43,8 +47,8 @@ def backups_for(duration_s: float) -> int:
 def moments(plan: Plan, count: int) -> list[float]:
     """Choose when to take backups: one time in each of ``count`` equal parts of the period in which faults occur.
 
-    The time lies in the second half of a fault if the part has one, and otherwise in the middle of the part. The choice
-    has its own random generator, so a seed's plan is the same with any number of backups.
+    If a part contains a fault, the time lies in the second half of that fault. Otherwise it lies in the middle of the
+    part. The choice has its own random generator, so a seed's plan is the same with any number of backups.
     """
     rng = random.Random(f"backups {plan.seed}")
     part_s = (plan.duration_s - plan.quiet_s) / count

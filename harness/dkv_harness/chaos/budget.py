@@ -1,13 +1,14 @@
-"""A ``Budget`` is a series that spends a given time on the runs that a ``Dealer`` chooses.
+"""A ``Budget`` is a series of chaos runs that fills a given time. A ``Dealer`` chooses the runs.
 
 Invariants:
 
-- No run goes on past the budget.
-- A series is green only if each of its clusters was seen to recover. So that this fails no sound system, a further run
-  begins only if the time that the system may take to recover fits too.
+- No run goes on past the time budget.
+- A series passes only if each of its clusters was seen to recover. So that this rule does not fail a correct system, a
+  further run begins only if the budget also has room for the system's maximum recovery time.
 
-A run whose cluster has recovered, but which the end leaves without a decision, is named as left out. It makes the
-series undecided only if it was the first or hung, or else the exit code would depend on where the end falls.
+The budget may end after a run's cluster has recovered, but before the run has a verdict. Such a run is reported as left
+out. It makes the series undecided only if it was the first run or if it hung. Otherwise the exit code would depend on
+the moment at which the budget happens to end.
 """
 
 from __future__ import annotations
@@ -32,15 +33,21 @@ from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.runtime.terminal import clean
 
 RESERVE_S = 7.0
-"""The part of a budget that no run may use: for Python's start, ending the last nodes, and the summary."""
+"""The part of a time budget that no run may use. It covers Python's startup, stopping the nodes, and the summary."""
 FIRST_OVERHEAD_S = 15.0
-"""The time allowed for a run's start and final checks, until a run has shown how long they take here."""
+"""The assumed time for a run's startup and final checks, until a run has measured that time on this machine."""
 OVERHEAD_MARGIN = 1.5
-"""The last run is planned for this multiple of the median overhead, so that it is seldom cut off."""
+"""The safety factor on the median time for startup and final checks, used when planning the last run.
+
+With this margin, the end of the time budget seldom cuts that run off.
+"""
 START_FRACTION = 0.5
-"""The part of a run's overhead that is taken to pass before its recovery begins."""
+"""The fraction of a run's overhead (startup and final checks) that is assumed to pass before its recovery begins."""
 HUNG_S = 120.0
-"""A run that had this much time beyond two tries, and still no verdict, was not merely begun too late."""
+"""A run counts as hung if it had this much more time than two tries need, and still reached no verdict.
+
+Such a run did not just start too late in the time budget.
+"""
 
 
 @dataclass
@@ -52,7 +59,10 @@ class Budget:
     coverage: Coverage
     out: Path
     attempt: Callable[[Deal, Path, float], Attempt]
-    """Does a run in a directory. Its outcome is a TimeoutError if the given seconds were not enough."""
+    """A function that executes one run in a directory, within the given number of seconds.
+
+    The outcome is a TimeoutError if that time was not enough.
+    """
     spent_s: Callable[[], float]
     recovery_s: float
     """How long the system may take to serve again after its last fault."""
@@ -106,7 +116,10 @@ class Budget:
             is_first = False
 
     def _try_twice(self, deal: Deal, path: Path, *, is_first: bool) -> tuple[Attempt, str]:
-        """Do a run, and again with less load if it is undecided. Also return why time prevented a decision, or ""."""
+        """Execute a run, and retry it with less load if its verdict is undecided.
+
+        Return the attempt that counts, and a reason if lack of time prevented a verdict, or else "".
+        """
         first = self._timed(deal, path)
         if self._was_cut_off(first):
             return first, _why_cut_off(first)
@@ -147,7 +160,10 @@ class Budget:
 
 
 def _has_recovered(undecided: Attempt) -> bool:
-    """Whether the cluster of a run without a decision served again. If not, a verdict would have been a violation."""
+    """Whether the cluster of an undecided run served requests again after its faults.
+
+    Any verdict proves that, because a cluster that does not recover is a violation, and not undecided.
+    """
     return isinstance(undecided.outcome, Verdict | TimeoutAfterRecovery)
 
 
@@ -166,7 +182,10 @@ def _doubt(attempt: Attempt) -> str:
 
 
 def _workloads_in_doubt(attempt: Attempt) -> list[str]:
-    """Return the workloads whose own checks are undecided, unless too little succeeded in the whole run."""
+    """Return the workloads whose own checks are undecided.
+
+    The list is empty if too few operations succeeded in the run as a whole.
+    """
     made = attempt.outcome.checks if isinstance(attempt.outcome, Verdict) else ()
     undecided = {check.name for check in made if check.validity is Validity.UNKNOWN}
     if checks.WORK in undecided:

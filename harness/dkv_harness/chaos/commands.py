@@ -69,11 +69,14 @@ from dkv_harness.systems.adapter import Adapter
 
 NODES = 5
 EPISODE_NODES = 3
-"""A small cluster has the fewest sound nodes to hide the mistake of one."""
+"""The default number of nodes for ``--episodes``.
+
+The cluster is small, so that there are as few healthy nodes as possible that could hide one node's bug.
+"""
 SHRINK_RERUNS = 2
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
-"""A budget draws a shorter seed, because the seeds of its runs have three more digits."""
+"""The range from which ``--budget`` draws its seed. It is small, because its runs' seeds have three more digits."""
 
 
 def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
@@ -278,7 +281,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
 
 
 def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
-    """Draw the plan of one run of a budget."""
+    """Generate the plan of one run of ``--budget``, from the variation that ``deal`` describes."""
     if deal.focus is Focus.EPISODES:
         return _draw_episodes(options, deal.workload, deal.seed, deal.size, deal.kinds, deal.duration_s, deal.rate)
     return _draw(
@@ -304,7 +307,10 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
 def _draw_episodes(
     options: dict[str, Any], workload: str, seed: int, size: Size, kinds: Sequence[str], duration_s: float, rate: float
 ) -> Pair:
-    """Draw a plan with episodes. With a ``rate`` of 0 their own requests are the only load."""
+    """Generate a plan with episodes (``dkv_harness.chaos.episodes``).
+
+    If ``rate`` is 0, the episodes' own requests are the only load.
+    """
     conditions = replace(ClusterSpec.of(options), layout=size.layout)
     pair = _draw(
         options,
@@ -369,7 +375,7 @@ def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
 
 
 def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float) -> int:
-    """Do runs that differ until the budget, which counts from ``began_s``, is spent."""
+    """Execute varied runs until the time budget, which counts from ``began_s``, is used up. Return the exit code."""
 
     def attempt(deal: Deal, path: Path, within_s: float) -> Attempt:
         cluster = replace(setting.cluster, **deal.node_options)

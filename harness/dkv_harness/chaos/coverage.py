@@ -24,26 +24,32 @@ TEAR = "torn write"
 
 
 class Covered(msgspec.Struct, frozen=True, kw_only=True):
-    """Counts by name, of one run or many. A count of 0 means that the thing was tried or looked for in vain."""
+    """Counts of what one or more runs have tested, by name.
+
+    A count of 0 means that the item was attempted or looked for, but never occurred.
+    """
 
     workloads: dict[str, int] = {}
-    """The runs in which enough operations succeeded, and the workload was judged."""
+    """For each workload, the number of runs in which enough operations succeeded and the workload was judged."""
     operations: dict[str, int] = {}
-    """The successes in the history."""
+    """For each kind of operation, the number of successes in the history."""
     faults: dict[str, int] = {}
-    """The faults that fired."""
+    """For each kind of fault, how often it was seen to take effect."""
     states: dict[str, int] = {}
     """How often a rare state was seen. It may have been reached more often."""
     checks: dict[str, int] = {}
-    """The runs in which a check held."""
+    """For each check, the number of runs in which it passed."""
     promises: dict[str, int] = {}
-    """How often owners and scripts put a promise of dkv's manual to the test."""
+    """For each guarantee in dkv's manual, how often the checking clients (*owners*) and scripts tested it."""
     episodes: dict[str, int] = {}
-    """The episodes' steps, and their checks that held."""
+    """The number of steps that the episodes ran, and of the episodes' checks that passed."""
     interrupted: dict[str, int] = {}
-    """How often an obstacle hit an activity, by the name that ``interruption`` gives the pair."""
+    """How often a fault (*obstacle*) interrupted a Raft activity such as an election.
+
+    The key is the name that ``interruption`` gives the pair.
+    """
     missed_changes: dict[str, int] = {}
-    """The changes of members that were asked for while some node had a fault from beginning to end."""
+    """The number of membership changes that were requested while some node was faulty for the whole change."""
     skipped_checks: dict[str, int] = {}
     """The episodes' checks that could not be made, by their reason."""
 
@@ -55,7 +61,8 @@ def interruption(activity: str | None, obstacle: str | None) -> str:
 def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> dict[str, int]:
     """Return 1 for each workload that a run with these checks has tested, and 0 for the others.
 
-    A violation decides a run even if other checks are open or were never made, and a known one leaves the series green.
+    The checks must be examined one by one. A violation decides a run even if other checks are undecided or were never
+    made, and if the violation is a known one, the series still passes.
     """
     decided = {check.name for check in checks if check.validity is not Validity.UNKNOWN}
     return {name: int({WORK, WORKLOADS[name].check or WORK} <= decided) for name in workloads}
@@ -67,20 +74,20 @@ def covered_by(verdict: Verdict) -> Covered:
 
 @dataclass(frozen=True, kw_only=True)
 class Scope:
-    """What a series may test, as far as that is known before its first run."""
+    """What a series of chaos runs may test, as far as that is known before its first run."""
 
     kinds: Collection[str] = ()
     workloads: Collection[str] = ()
     unavailable: Mapping[str, str] = field(default_factory=dict)
     """The kinds of fault that were asked for but that this machine cannot inject, each with reason and remedy."""
     other_kinds: Mapping[str, str] = field(default_factory=dict)
-    """The remaining kinds, each with the reason why the series does not have it."""
+    """The kinds of fault that the series does not use although they are not ``unavailable``, each with the reason."""
     other_workloads: Collection[str] = ()
     """The system's workloads that the options exclude."""
     occasional_checks: Mapping[str, str] = field(default_factory=dict)
-    """The checks that only some runs have, each with the reason to give if none had it."""
+    """The checks that only some runs make, each with the reason to report if no run made it."""
     interruptions: Collection[tuple[str, str]] = ()
-    """The pairs of an activity and an obstacle that episodes may have."""
+    """The pairs of a Raft activity, such as an election, and a fault that interrupts it, which episodes may have."""
 
 
 @dataclass
@@ -95,7 +102,7 @@ class Coverage:
     """The seeds that were begun but have no result at all, each with the reason."""
 
     def add(self, verdict: Verdict) -> None:
-        """Count a run, unless it is undecided: such a run vouches for nothing."""
+        """Add a run to the coverage, unless its verdict is undecided, because such a run proves nothing."""
         if verdict.validity is Validity.UNKNOWN:
             return
         held = [check.name for check in verdict.checks if check.validity is Validity.VALID and not check.why_not_run]
@@ -137,7 +144,11 @@ class Coverage:
         return rows
 
     def left_out_of_episodes(self) -> list[str]:
-        """Return a sentence for each activity that some obstacle never hit, and for each reason to skip a check."""
+        """Return sentences on what the episodes did not test.
+
+        There is one for each Raft activity that some kind of fault never interrupted, and one for each reason why a
+        check was skipped.
+        """
         sentences = []
         for activity, counts in self._interruptions().items() if self.total.episodes else ():
             if never := [obstacle for obstacle, count in counts.items() if not count]:

@@ -76,7 +76,9 @@ class Setting:
     """The time after which a run is given up with TimeoutError."""
     fingerprint: str = ""
     shows_progress: bool = False
-    """Whether a run shows its progress in spite of ``as_json``, by which a series silences its runs."""
+    """Whether a run shows its progress even though ``as_json`` is set. A series sets ``as_json`` to silence
+    its runs.
+    """
 
 
 _RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)} - {
@@ -190,11 +192,12 @@ def run_or_keep(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = 
 
 
 def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool) -> Verdict | None:
-    """Return the verdict in ``path`` if it is of the same plan and programs. Otherwise make room for a new run.
+    """Return the verdict in ``path`` if it is from the same plan and programs. Otherwise clear ``path`` for a new run.
 
-    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for a run with other
-    options, unless the plan ``may_differ``. Another version may draw another plan from the same options, so after a
-    change of the fingerprint only the plans' outlines and the DRAWING_FLAGS are compared.
+    A violation may never recur, so a run that found one is moved aside and not deleted. Raises UsageError if the stored
+    run had other options, unless ``may_differ`` is true. Another version may generate another plan from the same
+    options. So if the programs' fingerprint has changed, only the plans' ``_outline`` and the DRAWING_FLAGS are
+    compared.
     """
     if (former := load_manifest(path)) is None:
         return None

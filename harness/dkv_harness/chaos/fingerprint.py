@@ -1,6 +1,6 @@
-"""A fingerprint tells whether the programs under test are still those of an earlier run.
+"""Computes a fingerprint that shows whether the programs under test are the same as in an earlier run.
 
-A version number cannot tell that, since it stays the same while a bug is being mended.
+A version number cannot show that, since it stays the same while a bug is being fixed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dkv_harness.experiment.files import CLUSTER, MANIFEST
 from dkv_harness.systems.adapter import Adapter
 
 PROGRAMS = "programs.json"
-"""The file of a run that has the digest of each file that the adapter's command lines named."""
+"""The name of the file, in a run's directory, with the digest of each file that the nodes' command lines named."""
 
 
 def fingerprint(adapter: Adapter | None, node_command: str | None) -> str:

@@ -1,4 +1,4 @@
-"""Keeps a flood going beside a run's clients and faults, and checks that it got something done."""
+"""Runs a *flood* (heavy background load) beside a run's clients and faults, and checks that it made progress."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NAME = "the flood was served"
 
 @dataclass(frozen=True)
 class Flooding(SideClient):
-    """One flood of a cluster. ``text`` names it, as in ``batches 256``."""
+    """Runs one *flood* (heavy background load) on a cluster. ``text`` specifies it, as in ``batches 256``."""
 
     cluster: Cluster
     text: str
@@ -37,7 +37,11 @@ class Flooding(SideClient):
             await asyncio.to_thread(self.cluster.operator.end_floods)
 
     def check(self) -> Check:
-        """The result is unknown if the flood died or got nothing done, since the run has then tested something else."""
+        """Return the check of the background load.
+
+        The result is unknown if the load's process died or completed nothing, since the run has then not tested what
+        was asked for.
+        """
         flood = self.cluster.operator.floods[-1]
         tally = flood.tally()
         trouble = flood.trouble()

@@ -27,18 +27,27 @@ from dkv_harness.workloads.side_client import RunContext, SideClient
 NAME = "expiry while idle"
 TTL_S = 0.6
 STAGGERED_TTLS_S = (0.3, 0.6, 0.9, 1.2, 1.5)
-"""One of these ends while the isolated leader still leads, even if the fault is injected late."""
+"""The times to live of the keys that are written before the leader is isolated.
+
+They are staggered so that one key expires while the isolated node still leads, even if the fault is injected late.
+"""
 FAULT_S = 2.0
-"""Long enough for an isolated leader to step down."""
+"""How long the leader is isolated, which is long enough for it to step down."""
 GRACE_S = 4.0
-"""Added to the lateness that ``Lifetime`` allows, since reads that bypass the log do not prove that commits work."""
+"""The extra time by which a key may expire late, in addition to what ``Lifetime`` allows.
+
+It is needed because successful reads, which bypass the log, do not prove that the cluster can commit.
+"""
 WAIT_S_MAX = 20.0
-"""After this time a key goes unchecked. It takes so long only if reads are slow or fail."""
+"""The maximum wait for a key to expire, after which it is left unchecked. Only slow or failing reads take so long."""
 POLL_S = 0.1
 
 
 class IdlePhase(SideClient):
-    """Runs after the final reads, and must follow all side clients that write then."""
+    """Checks that keys expire in a cluster that gets no writes.
+
+    It runs after the final reads, and must come after all side clients that still write at that stage.
+    """
 
     def __init__(self, system: DkvSystem, experiment: Experiment) -> None:
         self._system = system

@@ -1,12 +1,14 @@
 """``Liveness`` checks that the healthy majority serves requests while a fault on one node lasts.
 
-Only plans of dkv 0.13 and older have such faults, and must still be replayed. New ones have episodes instead.
+Only plans of dkv 0.13 and older have such faults, and these plans must still be replayed. New plans have episodes
+instead.
 
-Healing hides the bugs in which a faulty node blocks the others, such as a leader that cannot write but keeps leading.
-So the fault stays until the others have served a write and a read, which costs a sound system little time.
+Healing a fault hides the bugs in which a faulty node blocks the others, such as a leader that cannot write but keeps
+leading. So the fault stays until the other nodes have served a write and a read, which takes a correct system little
+time.
 
-Time counts towards the bound only while all the other nodes answer status requests promptly. So an overloaded machine
-causes no violation: the fault then goes unchecked.
+Time counts towards the time limit only while all the other nodes answer status requests promptly. So an overloaded
+machine causes no violation. The fault then goes unchecked.
 """
 
 from __future__ import annotations
@@ -32,11 +34,14 @@ TIMEOUTS_S = (1.0, 5.0)
 """The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""
 RETRY_S = 0.1
 STEP_S = 0.25
-"""The bound is counted in sleeps of this length, however long each really takes."""
+"""The polling interval. Each sleep counts this much towards the time limit, however long it really takes."""
 STATUS_AGE_S_MAX = 3.0
-"""A node that hangs delays each poll by a second, so the latest poll may have begun over two seconds ago."""
+"""The maximum age of a node's status for the node to count as responsive.
+
+A hung node delays each poll by a second, so the latest poll may have begun over two seconds ago.
+"""
 GIVE_UP_FACTOR = 2
-"""A fault is healed unchecked after this multiple of the bound."""
+"""After this multiple of the liveness time limit, a fault is healed without having been checked."""
 SHOWN_REQUESTS = 8
 _OF_EPISODE = re.compile(r"(.+) did not serve a \w+ within (\S+) s, although .+ majority \((\S+) ([^;]+).*\)")
 _RELEASED_FAULTS = {
@@ -48,7 +53,11 @@ _RELEASED_FAULTS = {
 
 
 def in_released_wording(sentence: str) -> str:
-    """Return an episode's violation of liveness as ``Liveness`` would word it. Other sentences stay as they are."""
+    """Convert an episode's message about a liveness violation to the wording of ``Liveness``, which older releases
+    used.
+
+    Other messages are returned unchanged.
+    """
     match = _OF_EPISODE.fullmatch(sentence)
     if match is None:
         return sentence
@@ -118,7 +127,11 @@ class Liveness(SideClient):
         return False
 
     def _are_enough(self, served: set[str], healthy: Sequence[str]) -> bool:
-        """Every node of dkv forwards requests. In another store, perhaps only the leader accepts them."""
+        """Whether enough of the ``healthy`` nodes have served requests.
+
+        For dkv all of them must, because every node forwards requests. For another store one is enough, because it may
+        accept requests only at its leader.
+        """
         if self._experiment.plan.system == registry.DKV:
             return served.issuperset(healthy)
         return bool(served)

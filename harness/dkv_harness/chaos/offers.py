@@ -25,13 +25,16 @@ from dkv_harness.systems.supervised.adapted import CLOCKS
 T = TypeVar("T")
 
 ROUGH = "rough"
-"""The word of ``--faults`` for rough callers. They are clients for the whole run, and so no kind of fault."""
+"""The value in ``--faults`` that enables *rough callers*, clients that speak plain HTTP and break connections off.
+
+They are active during the whole run, so they are not one of the kinds of fault.
+"""
 NO_MAJORITIES = "the adapter does not set `elects_by_majority = True`"
 NODES = (3, 4, 5)
-"""The sizes of a budget's clusters. No kind of fault needs more than five nodes."""
+"""The cluster sizes that ``--budget`` uses. No kind of fault needs more than five nodes."""
 GROUPS = (1, 2, 3, 4)
 REPLICAS = 3
-"""The fewest replicas with which a group survives a fault. Four nodes then have room to move a replica."""
+"""The minimum number of replicas with which a group survives a fault. With four nodes, a replica can still move."""
 
 
 def words_of(faults: str) -> list[str]:
@@ -39,7 +42,10 @@ def words_of(faults: str) -> list[str]:
 
 
 def has_rough_callers(faults: str, system: str) -> bool:
-    """Whether the text of ``--faults`` asks for rough callers. Raises UsageError if the system cannot have them."""
+    """Whether ``--faults`` asks for *rough callers* (clients that speak plain HTTP and break connections off).
+
+    Raises UsageError if the system under test does not support them.
+    """
     words = words_of(faults)
     if ROUGH in words and system != registry.DKV:
         raise UsageError(
@@ -58,7 +64,7 @@ def _without_rough(faults: str | None) -> str | None:
 
 
 def scope_of(means: Means, faults: str | None, sizes: Sequence[Size], workloads: Sequence[str]) -> Scope:
-    """Return the scope of a series with clusters of these sizes. Raises UsageError."""
+    """Return what a series of runs with these cluster sizes may test. Raises UsageError."""
     kinds = _of_any_run(means, faults, sizes)
     unavailable: dict[str, str] = {}
     for size in sizes:
@@ -82,7 +88,10 @@ def _of_any_run(means: Means, faults: str | None, sizes: Sequence[Size]) -> set[
 
 
 def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None) -> tuple[Offer, Scope]:
-    """Return what a budget may vary, and its scope. An option that was not given is None. Raises UsageError."""
+    """Return the choices among which the runs of ``--budget`` may vary, and what they may test. Raises UsageError.
+
+    In ``options``, an option that was not given is None.
+    """
     faults = options["faults"]
     sizes = _accepted(_sizes(options, means.adapter), lambda size: kinds_for(means, faults, size, 0))
     wanted = [options["workload"]] if options["workload"] else workloads_of(means.adapter)

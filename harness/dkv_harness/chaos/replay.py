@@ -25,7 +25,10 @@ class Replayed(NamedTuple):
 
 
 def until_violation(execute: Callable[[Path], Verdict], out: Path, tries_max: int) -> Replayed:
-    """Run the tries in folders of ``out``. Return the invalid one, else the last undecided one, else the last."""
+    """Run a plan up to ``tries_max`` times, in folders of ``out``, until it shows a violation.
+
+    Return the try with the violation. If there is none, return the last undecided try, or else the last try.
+    """
     undecided = None
     for number in range(1, tries_max + 1):
         path = out / f"try-{number}"

@@ -55,7 +55,7 @@ EMPTY_KEYS = 5
 
 
 class TimeoutAfterRecovery(TimeoutError):
-    """A run's time ended during its last checks, when the cluster had served writes and all reads again."""
+    """A run ran out of time during its final checks, after the cluster had served writes and all reads again."""
 
 
 @dataclass(frozen=True)
@@ -79,9 +79,9 @@ class Progress:
 
 
 class Controller(Protocol):
-    """Lets a caller decide when a run's steps happen, by a signal that the run cannot see, such as an alert.
+    """Lets a caller decide when a run's phases begin, based on an outside signal such as an alert.
 
-    ``kinds`` are the controller's own kinds of faults, which the plan may name.
+    ``kinds`` are additional kinds of fault that the controller provides, and that the plan may name.
     """
 
     kinds: Mapping[str, Kind]
@@ -100,8 +100,9 @@ class Run:
     """Executes one plan against a target and produces the verdict.
 
     ``watch`` is called with the progress several times a second. With ``keep_going``, a violation does not end the run.
-    With ``hold``, the processes frozen at a violation stay until the run is cancelled. ``backups`` is the number of
-    backups to take during the faults, and ``flood`` names a flood beside them. ``now`` is a monotonic clock.
+    With ``hold``, the processes that were paused at a violation are kept until the run is cancelled. ``backups`` is the
+    number of backups to take during the faults, and ``flood`` names a heavy background load to run at the same time.
+    ``now`` is a monotonic clock.
     """
 
     def __init__(
@@ -220,7 +221,7 @@ class Run:
             task.uncancel()
 
     async def _prepare(self) -> None:
-        """Do all that comes before the plan's first second."""
+        """Do the preparations that precede the plan's operations and faults, and then reset the run's clock."""
         found = []
         client = self._target.system.client(READ_S)
         try:
@@ -387,7 +388,7 @@ class Run:
         await asyncio.sleep(0)
 
     async def _read_unless_gone(self, node: str, key: str) -> None:
-        """A node may leave the cluster during a fault, and then has no address."""
+        """Read the key at ``node``, unless that node has left the cluster during a fault and so has no address."""
         with suppress(UsageError):
             await self._experiment.reads.read(node, [key])
 

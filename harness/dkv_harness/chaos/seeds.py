@@ -31,9 +31,9 @@ ROWS = "seeds.jsonl"
 SUMMARY = "summary.md"
 JUNIT = "junit.xml"
 TROUBLES_MAX = 3
-"""The command stops after this many consecutive seeds that could not be run: the rest would fail in the same way."""
+"""The command stops after this many consecutive seeds that could not be run, since the rest would fail likewise."""
 WIDTH = 120
-"""The width at which the coverage is wrapped."""
+"""The line width at which the coverage summary is wrapped."""
 
 
 @dataclass(frozen=True)
@@ -49,19 +49,19 @@ class Attempt:
 
 @dataclass(frozen=True)
 class Series:
-    """The runs of one command. Each is done when ``attempts`` is asked for it."""
+    """The runs of one ``--seeds`` or ``--budget`` command. Iterating over ``attempts`` executes them one by one."""
 
     title: str
     attempts: Iterable[Attempt]
     coverage: Coverage
     place: Callable[[Sequence[Row]], str]
-    """Returns the start of the last row's line, which says how far the series has come."""
+    """A function that returns the progress prefix for the newest row's output line, given all rows so far."""
     planned: int | None = None
-    """The number of seeds. A budget has none, and ends at its first new violation."""
+    """The number of seeds to run. It is None for ``--budget``, which also ends at its first new violation."""
     seed: int | None = None
-    """The seed of a budget."""
+    """The seed from which ``--budget`` derives its runs' seeds, or None for another kind of series."""
     spending: Callable[[], str] | None = None
-    """Returns a sentence on how much of a budget is spent."""
+    """A function that returns a sentence on how much of the time of ``--budget`` is used up."""
 
 
 def of_seeds(seeds: Sequence[int], attempt: Callable[[int], Attempt], coverage: Coverage) -> Series:
@@ -155,7 +155,10 @@ class _Summary:
         return f"{place}  {row.result:<7} {row.ok:>7} ok {row.faults:>3} faults  {words}".rstrip()
 
     def text(self) -> str:
-        """Return the totals, and then the worst failure or else what was not tested. ``SUMMARY`` has the rest."""
+        """Return the terminal summary: the totals, and then the worst failure or, without one, what was not tested.
+
+        The file ``SUMMARY`` has the details.
+        """
         totals = ["", *self._totals()]
         path = f"  {self._out / SUMMARY}"
         if (failure := triage.worst_failure(self.rows)) is not None:

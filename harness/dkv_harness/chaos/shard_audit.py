@@ -32,13 +32,20 @@ HEDGE_S = 0.5
 REQUEST_TIMEOUT_S = 2.0
 EXPIRING_EVERY = 3
 TTL_S = 3.0
-"""Every third marker (EXPIRING_EVERY) has the time to live TTL_S, which lets some of them move before they expire."""
+"""The time to live of every third marker key (see EXPIRING_EVERY).
+
+It is long enough for the slots of some of these keys to move before the keys expire.
+"""
 REMEMBERED_S = 60.0
-"""A marker's write is repeated only within this time. dkv remembers idempotency ids for ten minutes by its own clock,
-but faults can make that clock run faster.
+"""The write of a marker key is sent again only within this time, while its idempotency id is surely remembered.
+
+dkv remembers idempotency ids for ten minutes by its own clock, but faults can make that clock run faster.
 """
 KEYS_MAX = 2000
-"""The most markers that are tracked, because all are read at the end. A longer run forgets the oldest."""
+"""The maximum number of marker keys that are tracked. A longer run forgets the oldest.
+
+The number is limited because all of them are read at the end.
+"""
 BATCH = 100
 END_S = 20.0
 """The time allowed at the end for reading all markers, and for the last time to live to run out."""
@@ -48,8 +55,8 @@ END_S = 20.0
 class Marker:
     """A key that is written once, with its own name as value and as idempotency id.
 
-    ``has_ttl`` means that it has a time to live. ``epoch`` is its slot's epoch when it was written or last checked; a
-    different epoch later means that the slot has moved.
+    ``has_ttl`` means that it has a time to live. ``epoch`` is the number of its slot's last move, as of when the key
+    was written or last checked. A different epoch later means that the slot has moved.
     """
 
     key: str
@@ -97,7 +104,11 @@ class ShardAudit(SideClient):
     clock: Callable[[], float]
     end_s: float
     has_markers: bool = True
-    """A run with owners needs no markers, since owners check the same and more."""
+    """Whether marker keys are written.
+
+    They are not needed in a run with *owners* (clients that are each the only writer of a prefix), which check the same
+    and more.
+    """
     _epochs: Epochs = field(default_factory=Epochs)
     _markers: list[Marker] = field(default_factory=list)
     _violation: Check | None = None
@@ -170,8 +181,8 @@ class ShardAudit(SideClient):
     async def _hedge(self) -> None:
         """Keep sending a transaction to two nodes at once under one id, and check that both report the same revision.
 
-        The transaction sets one key and reads another. In the group of the key that is only read, nothing makes the two
-        attempts conflict, so only the id can keep both from being applied.
+        The transaction sets one key and reads another. The two attempts do not conflict in the group of the key that is
+        only read, so only the idempotency id can prevent both from being applied.
         """
         for number in itertools.count():
             await asyncio.sleep(HEDGE_S)

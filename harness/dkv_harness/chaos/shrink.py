@@ -24,15 +24,16 @@ MARGIN_S = 1.5
 """How long a truncated plan continues after the violation, which may come a little later in a rerun."""
 SHORTEST_S = 0.2
 WHOLE = 5
-"""Until its first failure, the original plan may be run up to WHOLE times ``reruns``. It gets more runs than a
-candidate, because nothing can be shrunk unless it fails again.
+"""The original plan may be run up to this multiple of ``reruns`` times, until it fails once.
+
+It gets more runs than a smaller candidate, because nothing can be shrunk unless it fails again.
 """
 ROUNDS_MAX = 3
-"""The most times that a fault's duration, or the number of clients, is halved."""
+"""The maximum number of times that a fault's duration, or the number of clients, is halved."""
 CONFIRMATIONS = 3
 """The number of extra runs of the best plan. Among many candidates, one may have failed its few runs by mere chance."""
 CONFIRMING_SHARE_MAX = 1 / 3
-"""The greatest share of the time that the search leaves for those extra runs."""
+"""The maximum fraction of the time limit that is reserved for the CONFIRMATIONS extra runs of the best plan."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +69,8 @@ class Shrinker:
     """Shrinks a failing plan by truncating it, dropping and shortening faults, and dropping clients or steps.
 
     ``trial`` runs a plan once, and ``reruns`` is the number of runs per candidate. ``say`` prints a progress line.
-    ``time_s`` is the time for all runs, by the clock ``now``. ``trial`` is told how much of it is left, and returns
-    None if it had to give up after that.
+    ``time_s`` is the time limit for all runs, by the clock ``now``. ``trial`` receives the remaining time, and returns
+    None if that time ran out.
     """
 
     trial: Callable[[Pair, float], Outcome | None]
@@ -113,7 +114,10 @@ class Shrinker:
         return self.kept[-1].pair
 
     def _fewer_steps(self, pair: Pair) -> None:
-        """Shrink a plan with episodes. Each begins with a healed cluster, so the last one often fails alone."""
+        """Shrink a plan with episodes by dropping steps.
+
+        Each episode begins with a healed cluster, so the last episode often fails on its own.
+        """
         steps = _steps(pair)
         last = [step.number for step in steps if step.episode == steps[-1].episode]
         cut = Candidate(f"only episode {steps[-1].episode}", plan.with_steps(pair, last))
@@ -128,7 +132,10 @@ class Shrinker:
         self._confirm()
 
     def _fail_again(self, pair: Pair, cut: Candidate | None) -> None:
-        """Find the plan to begin with: ``cut``, a part of the plan, if that always fails, and else the whole one."""
+        """Reproduce the failure, and choose the plan from which shrinking starts.
+
+        That is ``cut``, a part of the plan, if it fails in every run. Otherwise it is the whole plan.
+        """
         if cut is not None:
             while cut.runs < self.reruns and cut.runs == len(cut.failures) and self._run(cut):
                 self.kept = [cut] if cut.failures else []
@@ -144,7 +151,7 @@ class Shrinker:
         return candidate.pair[0].duration_s + self._overhead_s
 
     def _run(self, candidate: Candidate, spare_s: float = 0.0) -> bool:
-        """Run the candidate once, if ``spare_s`` would be left after that. Return whether the run was done."""
+        """Run the candidate once, if at least ``spare_s`` of the time limit would remain. Return whether it was run."""
         began_s = self.now()
         if began_s + self._needs_s(candidate) + spare_s > self._end_s:
             return False
@@ -160,9 +167,9 @@ class Shrinker:
         return True
 
     def _try(self, name: str, pair: Pair) -> bool:
-        """Run a candidate, and keep it if it fails at least as often as the last plan kept.
+        """Run a candidate plan, and keep it if it fails at least as often as the last plan kept.
 
-        Returns whether it was kept. Its runs stop as soon as it can no longer reach that rate.
+        Returns whether it was kept. Its runs stop as soon as it can no longer reach that failure rate.
         """
         candidate = Candidate(name, pair)
         passes_max = self.reruns * (1 - self.kept[-1].rate)
@@ -176,7 +183,10 @@ class Shrinker:
         return True
 
     def _confirm(self) -> None:
-        """Run the best plan CONFIRMATIONS more times, as time allows, and then any other that ranks best by then."""
+        """Run the best plan CONFIRMATIONS more times, as time allows.
+
+        If another plan ranks best after these runs, confirm that plan in the same way.
+        """
         while (best := self.best) and not best.is_confirmed and self.now() + self._needs_s(best) <= self._end_s:
             self.say(f"running the best plan up to {CONFIRMATIONS} times more to confirm that it fails ({best.name})")
             if not all(self._run(best) for _ in range(CONFIRMATIONS)):

@@ -1,4 +1,7 @@
-"""Chooses the side clients of a chaos run, from its plan and from what its system offers."""
+"""Chooses a chaos run's *side clients*, which run extra checks such as backups beside the main workload.
+
+The choice depends on the run's plan and on the features of the system under test.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,10 @@ from dkv_harness.workloads.watchers import Watchers
 
 
 def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> list[SideClient]:
-    """Return the side clients of an experiment whose system has started.
+    """Return the *side clients*, which run extra checks beside the workload, once the experiment's system has started.
 
-    Each step of a run visits them in this order. The flood is last, so that the others prepare on an idle cluster.
+    Each phase of a run calls them in this order. The background load (``flood``) is last, so that the others prepare on
+    an idle cluster.
     """
     target = experiment.target
     plan = experiment.plan
@@ -74,14 +78,17 @@ def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> 
 
 
 def is_sharded(target: Target, plan: Plan) -> bool:
-    """Whether the cluster has several Raft groups, from the start or through a fault."""
+    """Whether the cluster has several Raft groups, either from the start or because a planned fault adds one."""
     if target.shards is None:
         return False
     return target.shards.spec.layout.groups != 1 or any(fault.kind == AddGroup.name for fault in plan.faults)
 
 
 def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
-    """Return when a monotonic clock may have been wrong: from each such fault's planned start until it was over."""
+    """Return the time spans in which a fault may have made a node's monotonic clock wrong.
+
+    Each span lasts from the fault's planned start until the fault was over.
+    """
     over = (each for each in records if each.phase is Phase.HEAL or (each.phase, each.fired) == (Phase.INJECT, False))
     ends_s = {record.fault: record.ended_s for record in over}
     wrong = (fault for fault in faults if "monotonic" in clocks_of([fault.kind]))
@@ -102,7 +109,10 @@ class LeaseAudit(SideClient):
 
 
 def _owners(experiment: Experiment) -> Owners:
-    """Make the owners, and aim half of the moves of busy slots at their keys."""
+    """Create the *owners*, clients that are each the only writer of a prefix.
+
+    Half of the moves of busy slots are aimed at the keys of these clients.
+    """
     target = experiment.target
     plan = experiment.plan
     assert target.shards is not None, "owners were planned for another system than dkv"

@@ -47,7 +47,10 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return check.name in self.checks and all(map(self._matches, findings))
 
     def _matches(self, finding: str) -> bool:
-        """Whether the finding matches in any released wording, so that an upgrade makes no known violation new."""
+        """Whether this entry matches the message ``finding``, in its current wording or that of any earlier release.
+
+        So an upgrade does not turn a known violation into a new one.
+        """
         former = (finding.replace(NEWER, ""), finding.replace(STUCK, GONE), liveness.in_released_wording(finding))
         wordings = (finding, *former)
         return any(re.search(self.sentence, wording) for wording in wordings)
@@ -83,9 +86,9 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     """One seed's line in seeds.jsonl.
 
     ``found_s`` is when the violation was found, counted from the start of the load. ``ok`` is the number of operations
-    that succeeded. ``assumptions`` are those that did not hold. ``kept`` marks the verdict of an earlier command. In a
-    budget, ``varied`` says how the run differs from the others, and ``folder`` names its directory. ``elapsed_s`` is
-    how long its load ran, or 0 if that is unknown.
+    that succeeded. ``assumptions`` lists the run's assumptions that did not hold. ``kept`` is true if the verdict was
+    reused from an earlier command. With ``--budget``, ``varied`` says how the run differs from the others, and
+    ``folder`` names its directory. ``elapsed_s`` is how long its load ran, or 0 if that is unknown.
     """
 
     seed: int
@@ -126,7 +129,7 @@ def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
 
 
 def worst_failure(rows: Sequence[Row]) -> Row | None:
-    """Return the first of the rows that decide the exit code, or None if that is 0."""
+    """Return the first row with the most severe result, which decides the exit code. None if the exit code is 0."""
     for result in EXITS:
         for row in rows:
             if row.result is result:
@@ -181,7 +184,10 @@ def markdown(rows: Sequence[Row], sentences: Sequence[str], coverage: Coverage) 
 
 
 def _why(row: Row) -> str:
-    """Return a row's sentence. In a budget it names the folder too, since the seed's own may hold only a first try."""
+    """Return the message that explains a row's result.
+
+    With ``--budget`` it also names the run's folder, since the folder named after the seed may hold only a first try.
+    """
     return f"{row.sentence} (in {row.folder}: {row.varied})" if row.folder else row.sentence
 
 

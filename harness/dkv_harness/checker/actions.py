@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 class Kind(IntEnum):
     """What an action does with the state.
 
-    - ``SEES`` finds a given state: a read.
-    - ``SEES_NOT`` finds anything but a given state: a cas that reported a mismatch.
+    - ``SEES`` requires a given state, and keeps it: a read.
+    - ``SEES_NOT`` requires any state but a given one, and keeps it: a cas that reported a mismatch.
     - ``SETS`` replaces any state: a write.
     - ``SWAPS`` replaces a given state: a cas.
-    - ``ENDS`` replaces anything but a given state: a delete that found a value.
+    - ``ENDS`` replaces any state but a given one: a delete that found a value.
     - ``STEPS`` computes the next state from the present one: an append or an increment.
     """
 

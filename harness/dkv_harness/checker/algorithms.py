@@ -1,4 +1,4 @@
-"""Chooses the algorithm that checks a key: a quick one if it applies (``decide``), and else a search (``search``).
+"""Chooses the algorithm that checks a key: a fast one if it applies (``decide``), and else a search (``search``).
 
 A search works on configurations. A configuration is a possible state of the key, together with the set of unfinished
 operations that have already taken effect.
@@ -18,9 +18,9 @@ from dkv_harness.checker.transactions import are_lists, is_transactional
 from dkv_harness.checker.verdicts import Outcome
 
 SOLO_STEPS = 20_000
-"""How many steps ``Search`` runs alone before ``DepthFirst`` joins it: some 50 ms."""
+"""How many steps the breadth-first ``Search`` runs alone before ``DepthFirst`` starts too. They take some 50 ms."""
 SOLO_WIDTH_MAX = 5_000
-"""The most configurations that ``Search`` holds while it runs alone.
+"""The maximum number of configurations (search states) that ``Search`` holds before ``DepthFirst`` starts too.
 
 Without this limit, processing a single completion could create hundreds of thousands of them, which takes seconds.
 """
@@ -50,10 +50,10 @@ def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | N
 
 
 class Searches:
-    """Runs ``Search`` and ``DepthFirst`` as one search, until either decides the key.
+    """Runs the breadth-first ``Search`` and ``DepthFirst`` as one search, until either decides the key.
 
-    ``Search`` begins, because it decides most keys at once, whatever the verdict. If it takes long or holds many
-    configurations, the two take turns.
+    ``Search`` runs first, because it decides most keys at once, whatever the verdict. If it takes long or holds many
+    configurations, the two alternate.
     """
 
     def __init__(self, problem: Problem) -> None:
@@ -70,7 +70,7 @@ class Searches:
 
     @property
     def width(self) -> int:
-        """The most configurations that ``Search`` held at once."""
+        """The maximum number of configurations (search states) that ``Search`` held at once."""
         return self._broad.width
 
     def moment(self) -> tuple[int, float]:

@@ -45,7 +45,7 @@ class Bank(Machine):
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
     def wrong_total(self) -> Finding | None:
-        """Find a read whose total is wrong. Such a read is not a snapshot of the bank, not even a stale one."""
+        """Find a read whose balances have a wrong total. Such a read shows no state that the bank ever had."""
         first = [] if self.model.initials else list(self._reads)[:1]
         total = sum((self._reads[first[0]] if first else self.model.initials).values())
         for read, balances in self._reads.items():

@@ -123,19 +123,26 @@ def judge(model: Model, keys: Mapping[str | None, Sequence[Operation]], steps_ma
 
 
 CUT_AFTER = 128
-"""The number of operations on a key since its last cut, after which the next is tried. Each cut costs a search."""
+"""The number of new operations on a key after which the checker tries to make another *cut*.
+
+A cut is a point in the history from which later searches can resume. Each cut costs a search.
+"""
 CUT_STEPS = 30_000
 CUT_STATES_MAX = 100
-"""The most configurations at a cut. With more, the cut would cost every later verdict more than it saves."""
+"""The maximum number of configurations (search states) at a *cut*, a point from which later searches resume.
+
+With more, the cut would cost every later verdict more than it saves.
+"""
 
 
 @dataclass(slots=True)
 class _KeyState:
     """What the checker keeps of one key between verdicts.
 
-    ``recent`` has the operations since the last cut, and ``start`` the configurations at that cut. ``touched`` is
-    whether the next verdict must judge the key again. ``searched`` is whether the key needed a search, because no quick
-    algorithm applies. Only then is a cut tried, when ``recent`` has grown to ``next_cut_at`` operations.
+    A *cut* is a point in the history from which later searches resume. ``recent`` has the operations since the last
+    cut, and ``start`` the configurations (search states) at that cut. ``touched`` is whether the next verdict must
+    judge the key again. ``searched`` is whether the key needed a search, because no fast algorithm applies. Only then
+    is a cut tried, when ``recent`` has grown to ``next_cut_at`` operations.
     """
 
     key: str | None
@@ -225,10 +232,10 @@ class Checker:
 
 
 def _cut(model: Model, key: _KeyState, cut_after: int) -> None:
-    """Try to move the key's cut forward to the invocation of its oldest open operation.
+    """Try to advance the key's *cut*, the point from which searches resume, to the start of its oldest open operation.
 
-    The cut is made only if a short search finds few configurations there. Otherwise the next attempt waits until the
-    key has twice as many recent operations.
+    The cut is made only if a short search finds few configurations (search states) there. Otherwise the next attempt
+    waits until the key has twice as many recent operations.
     """
     if len(key.recent) < key.next_cut_at:
         return
@@ -254,7 +261,8 @@ def fed(
 ) -> Checker:
     """Return a checker that was fed a whole history. Raises HistoryError if the history is malformed.
 
-    The checker makes no cuts, because they save time only if more events follow.
+    The checker saves no points from which to resume its searches (*cuts*), because they help only if more events
+    follow.
     """
     checker = Checker(model, steps_max, cut_after=NEVER, initial=initial)
     for event in events:
@@ -267,7 +275,7 @@ def fed(
 
 NAME = "linearizable"
 EXPLAINED_MAX = 5
-"""Only this many violations are explained. Each may take seconds, and the first usually says enough."""
+"""The maximum number of violations that are explained. Each may take seconds, and the first is usually enough."""
 
 
 def explanations(checker: Checker, judgement: Judgement) -> list[Explanation]:

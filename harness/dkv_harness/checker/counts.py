@@ -1,4 +1,4 @@
-"""Checks counts, lists of folders and waits by invariants, without a search for an order.
+"""Checks the answers of key counts, folder listings and waits against invariants, without searching for an order.
 
 Some answers must always be the same. The others show the *step*: how many transactions of a numbered series have taken
 effect. No answer may show an earlier step than was known when its request began, or a step that was never sent.
@@ -14,11 +14,14 @@ from dkv_harness.history.records import Check, Validity
 NAME = "counts, lists and waits"
 KINDS = ("transaction", "get", "count", "list", "wait")
 SHOWN_OPERATIONS = 6
-"""A violation shows this many of the last answers, and as many events of the numbered transactions."""
+"""How many of the last answers a violation's report shows, and how many events of the numbered transactions."""
 
 
 class Answers:
-    """Judges each answer when it arrives. A ``kind`` is one of ``KINDS``, and ``clock`` only dates them."""
+    """Judges each answer to a count, folder listing or wait when it arrives.
+
+    A ``kind`` of request is one of ``KINDS``. ``clock`` is used only for the timestamps in reports.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -29,7 +32,7 @@ class Answers:
         self._reads: deque[tuple[float, str]] = deque(maxlen=SHOWN_OPERATIONS)
 
     def begin_step(self) -> int:
-        """Return the step to send next. A step of unknown outcome is sent again."""
+        """Return the number of the transaction to send next. One whose outcome is unknown is sent again."""
         self._sent_step = self.known_step + 1
         self._record("transaction", f"{self._sent_step} is sent")
         return self._sent_step
@@ -41,7 +44,10 @@ class Answers:
             self._note(kind, key, f"answered {answer!s:.200}, although only {right} can be right")
 
     def hear_step(self, kind: str, key: str, step: int, known_before: int) -> None:
-        """Judge an answer that shows ``step``. ``known_before`` was the ``known_step`` when its request began."""
+        """Judge an answer that shows the state after the transaction numbered ``step``.
+
+        ``known_before`` is the last transaction that was known to have taken effect when the request began.
+        """
         self._judged[kind] += 1
         self._record(kind, f"{key}, sent after transaction {known_before} → shows transaction {step}")
         if step < known_before:

@@ -25,7 +25,7 @@ from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.history.operations import HistoryError
 
 STARTS_MAX = 50
-"""How many nodes are tried as the start of a cycle. The shortest cycle that they give is reported."""
+"""How many graph nodes are tried as the start of a cycle. The shortest cycle that is found is reported."""
 Step = tuple[int, int, list[Any]]
 """One step of a cycle: from a transaction to the next, with the labels of the edges between them."""
 
@@ -144,7 +144,7 @@ class Contradiction:
 
     ``members`` are the indices of the actions that take part. The flaws are:
 
-    - ITSELF: a read does not continue what the same transaction had read and appended.
+    - ITSELF: a read is inconsistent with the same transaction's earlier reads and appends.
     - THIN_AIR: ``value`` was never appended, or an element was read more often than it was appended.
     - DIVERGED: neither of two reads is a prefix of the other.
     - LOST: ``value`` was read without all the elements that its transaction had appended before it.

@@ -1,7 +1,8 @@
-"""Finds the changes that may have produced the state which an action found. ``minimal`` keeps those with the action.
+"""Finds the writes that may have produced the state that an action saw.
 
-A late violation is explained by a few of very many actions. So the dependencies of an action are found only when they
-are asked for, and for a register through an index.
+When ``minimal`` shrinks a history, it keeps these writes together with the action. A violation late in a history is
+explained by a few of very many actions. So an action's dependencies are computed only on demand and, for a register,
+through an index.
 """
 
 from __future__ import annotations
@@ -33,11 +34,13 @@ class RegisterDependencies:
         self._latest_invocations = list(accumulate((operation.invoked for operation in known), max))
 
     def of(self, index: int) -> frozenset[int]:
-        """Return the changes that may have produced the state that this action found.
+        """Return the changes that may have produced the state that the action at ``index`` found.
 
         If all of them were overwritten before the action began, return the last one, so that the explanation shows the
-        stale value. An action may instead require any state except a certain one, as a failed cas does. If no change
-        fits then, return the last change to that excluded state.
+        stale value.
+
+        Some actions, such as a failed cas, require any state except a certain one. If no change fits such an action,
+        return the last change that produced the excluded state.
         """
         action = self._actions[index]
         if action.kind is Kind.SETS:
@@ -60,7 +63,10 @@ class RegisterDependencies:
         return frozenset(other for _, other in by_return[-1:])
 
     def _overwritten_before(self, position: int) -> int:
-        """Return the latest invocation of a change that had returned by ``position``. It overwrote all earlier ones."""
+        """Return the latest invocation position of any write that had returned by ``position``, or -1 if there is none.
+
+        That write has overwritten all writes that returned before it was invoked.
+        """
         count = bisect_left(self._returns, position)
         return self._latest_invocations[count - 1] if count else -1
 
@@ -82,7 +88,10 @@ class _Spans:
 
     def __init__(self, spans: Sequence[tuple[int, int, int]]) -> None:
         self._endless = sorted((start, index) for start, end, index in spans if end == NEVER)
-        """These are kept apart, because one of them would make every search go back to its start."""
+        """The spans that have no end, as (start, index).
+
+        They are stored separately, because a single one would make every lookup scan back to its start.
+        """
         self._finite = sorted(span for span in spans if span[1] != NEVER)
         self._latest_ends = list(accumulate((end for _, end, _ in self._finite), max))
 
@@ -99,8 +108,8 @@ class _Spans:
 def _deadlines(model: Model, actions: Sequence[Action]) -> list[int]:
     """Return for each action the position in the history by which it must have taken effect, if it did at all.
 
-    That is its own return. If no other action produces its value, it is the first return of an action that found the
-    value, if that is earlier.
+    Normally that is the action's own return. If only this action produces its value, and another action saw that value
+    and returned earlier, it is the first such return.
     """
     seen: dict[object, int] = {}
     for action in actions:

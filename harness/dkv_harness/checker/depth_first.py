@@ -135,7 +135,11 @@ class DepthFirst:
         return self.outcome
 
     def _is_new(self, place: Place) -> bool:
-        """Return whether no visited node makes this one redundant (rule 8), and if so remember it."""
+        """Return whether the search node ``place`` is worth visiting, and if so remember it.
+
+        It is redundant if it differs from a visited node only by having used more actions of unknown outcome (rule 8 in
+        ``search``).
+        """
         before = self._seen.setdefault(place[:3], [])
         self.steps += len(before) // COMPARISONS_PER_STEP
         if any(used & place.used == used for used in before):
@@ -166,9 +170,10 @@ class DepthFirst:
         return self._stages[done] if done < len(self._ends) else None
 
     def _settled(self, done: int, state: int, placed: int, used: int) -> Place:
-        """Return the node that results from applying rules 1 and 2.
+        """Return the search node that results from making all forced moves (rules 1 and 2 in ``search``).
 
-        It is advanced past each next return for as long as the returning action has already taken effect.
+        Reads that the state satisfies take effect, and states that no remaining action needs are merged. The node then
+        advances past each next return for as long as the returning action has already taken effect.
         """
         kind = self._problem.kind
         need = self._problem.need
@@ -187,7 +192,9 @@ class DepthFirst:
             done += 1
 
     def _next(self, place: Place) -> Iterator[Place]:
-        """Yield the nodes that one more change leads to, beginning with the change whose deadline is nearest."""
+        """Yield the search nodes that result from one more state-changing action, the one that must return soonest
+        first.
+        """
         problem = self._problem
         stage = self._stage(place.done)
         assert stage is not None
@@ -214,7 +221,9 @@ class DepthFirst:
         return self._problem.step(state, index) if kind is STEPS else self._problem.gives[index]
 
     def _unknown(self, place: Place, stage: _Stage) -> Iterator[tuple[int, int]]:
-        """Yield the actions of unknown outcome whose result an open action may need next (rule 7)."""
+        """Yield the actions of unknown outcome whose result an unfinished action may need next (rule 7 in
+        ``search``).
+        """
         problem = self._problem
         state = place.state
         wanted = []

@@ -30,7 +30,11 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
 
 NEWER = "the newer value "
-"""Users match the sentences in their files of known violations. Those of 0.10 lack these words."""
+"""The words that a violation's message puts before a value that is known to be newer.
+
+The messages of version 0.10 lack these words. That matters because users' files of known violations match on the
+messages.
+"""
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}
 
@@ -66,7 +70,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
 
 
 def of_ranks(model: Model, key: str | None, found: Refutation, operations: Sequence[Operation]) -> str:
-    """Describe a violation that ``ranks`` found in a list or a set."""
+    """Describe a violation that the module ``ranks`` found in the history of a list or a set."""
     first = found.first
     second = found.second
     who = answerer(first.operation)
@@ -132,7 +136,7 @@ def _tails(first: Any, second: Any) -> tuple[Iterable[Any], Iterable[Any]]:
 
 
 def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | None:
-    """Return two cas that both succeeded from a value that was written only once, if that is the violation."""
+    """Return two cas operations that both succeeded in replacing a value that was written only once, or None."""
     swaps = [action for action in actions if action.kind is Kind.SWAPS and action.known]
     if len(swaps) == 2 and swaps[0].need == swaps[1].need and not any(a.kind in OBSERVERS for a in actions):
         makers = [action for action in actions if action.kind in CHANGES and action.gives == swaps[0].need]
@@ -142,9 +146,9 @@ def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | No
 
 
 def _concurrent_holder(culprit: Action, others: Sequence[Action]) -> Action | None:
-    """Return an acquire of the lock that overlaps the culprit's acquire, and that is not known to have been released.
+    """Return an acquire of the lock that overlaps ``culprit``, the violating acquire, and has no known release.
 
-    An acquire that ended before the culprit began is explained by ``_overwritten`` instead.
+    An acquire that ended before ``culprit`` began is explained by ``_overwritten`` instead.
     """
     if culprit.operation.f != "acquire":
         return None
@@ -174,9 +178,10 @@ def _two_from_one(key: str | None, first: Action, second: Action) -> str:
 
 
 def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> str | None:
-    """Return a clause saying that the value which the culprit found was not written in time, or None if it was.
+    """Return a clause saying that the value which ``culprit`` saw was not written in time, or None if it was.
 
-    The value may never have been written, its write may have failed, or its write may have begun too late.
+    ``culprit`` is the violating action. The value may never have been written, its write may have failed, or its write
+    may have begun too late.
     """
     if culprit.operation.f in LOCKING:
         begun = [o for o in operations if o.f != culprit.operation.f and o.invoked < culprit.operation.returned]
@@ -200,7 +205,10 @@ def _writes_of(value: Any, operations: Sequence[Operation]) -> list[Operation]:
 
 
 def _is_newer(change: Action, value: Any, operations: Sequence[Operation]) -> bool:
-    """Whether ``change`` began after every write of ``value`` was acknowledged. The values do not show their order."""
+    """Whether ``change`` began after every write of ``value`` was acknowledged, so that it wrote the newer value.
+
+    A reader cannot tell that from the two values themselves.
+    """
     writes = [o for o in _writes_of(value, operations) if o.type is not EventType.FAIL]
     return bool(writes) and all(o.type is EventType.OK and o.returned < change.operation.invoked for o in writes)
 
@@ -211,7 +219,10 @@ def _gives(operation: Operation) -> Any:
 
 
 def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence[Operation]) -> str | None:
-    """Return a clause about the last change that the culprit missed, though it was acknowledged beforehand."""
+    """Return a clause about the last write that was acknowledged before ``culprit`` began, but that it missed.
+
+    ``culprit`` is the violating action. Returns None if there is no such write.
+    """
     began = culprit.operation.invoked
     done = [a for a in others if a.kind in CHANGES and a.known and a.operation.returned < began]
     if culprit.kind in (Kind.SEES, Kind.SWAPS):
@@ -232,7 +243,10 @@ def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence
 
 
 def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
-    """Return a clause about an append or add that the culprit missed, though it was acknowledged beforehand."""
+    """Return a clause about an append or add that was acknowledged before ``culprit`` began, but that it missed.
+
+    ``culprit`` is the violating action. Returns None if there is no such operation.
+    """
     if not isinstance(culprit.need, str | tuple | frozenset):
         return None
     began = culprit.operation.invoked
@@ -249,7 +263,7 @@ def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
 
 
 def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
-    """Return a clause about an earlier read that found a newer value than the culprit did."""
+    """Return a clause about an earlier read that saw a newer value than ``culprit``, the violating action, or None."""
     observers = [a for a in others if a.kind is Kind.SEES and a.operation.returned < culprit.operation.invoked]
     if not observers or culprit.kind is Kind.SEES_NOT:
         return None
@@ -313,7 +327,7 @@ def _count(number: int) -> str:
 
 SHOWN_MAX = 8
 TRIAL_STEPS_MAX = 20_000
-"""The most search steps for checking one subset of the transactions. An undecided subset counts as linearizable."""
+"""The step limit for checking one subset of the transactions. An undecided subset counts as linearizable."""
 SEARCH_STEPS_MAX = 1_000_000
 TRIALS_MAX = 300
 
@@ -436,16 +450,22 @@ def _of_registers(members: Sequence[Action]) -> str:
 
 
 OPERATIONS_SHOWN_MAX = 8
-"""The most operations that are shown for a key. A proof may need more, as when increments cannot be told apart. Then
-those nearest to the violation are shown.
+"""The maximum number of operations that are shown for a key's violation.
+
+A proof may need more, as when increments cannot be told apart. In that case the operations nearest to the violation are
+shown.
 """
 PROOF_SHOWN_MAX = 20
 STEPS_MAX = 150_000
-"""The most search steps for checking one prefix of the history. An undecided prefix counts as linearizable, so a longer
-one is shown.
+"""The step limit for checking one prefix of the history, while looking for the shortest one with a violation.
+
+An undecided prefix counts as linearizable, so a longer prefix is then shown.
 """
 STEPS_PER_ACTION = 10
-"""A long prefix gets this many steps for each action instead, because even an easy search takes about one."""
+"""The search steps allowed per action, for a prefix of the history that is too long for ``STEPS_MAX``.
+
+Even an easy search takes about one step per action.
+"""
 
 
 def explain(model: Model, key: str | None, operations: Sequence[Operation]) -> Explanation:
@@ -500,9 +520,10 @@ def refuted(model: Model, operations: Sequence[Operation]) -> bool:
 
 
 def _dead_end_s(model: Model, operations: Sequence[Operation]) -> float | None:
-    """Return the time at which a search finds no way to go on, if the key needs a search and that refutes it.
+    """Return the time in the history at which the search for a linearization fails.
 
-    ``Search`` runs alone here, because it goes through the history in the order of time.
+    Return None if the key needs no search, or if the search does not prove a violation. Only the breadth-first
+    ``Search`` is used, because it goes through the history in the order of time.
     """
     actions = model.actions(operations)
     if decide(model, actions) is not None:
@@ -519,7 +540,10 @@ def _steps_for(actions: Sequence[Action]) -> int:
 
 
 def _proof(refutation: Refutation, actions: Sequence[Action]) -> list[Action]:
-    """Return the actions of a refutation. If two reads diverged, include the additions of the differing elements."""
+    """Return the actions that prove the violation in ``refutation``.
+
+    If two reads diverged, the actions that added the differing elements are included.
+    """
     parts = [refutation.first, refutation.second, refutation.witness]
     first = refutation.first
     second = refutation.second

@@ -32,11 +32,11 @@ MEANING_OF_OUTDATED = {
     "release": "the lock had two holders",
     "write": "a former holder was not fenced off",
 }
-"""What it means if an operation succeeds with an outdated token."""
+"""For each kind of operation, the explanation of what went wrong if it succeeded with an outdated fencing token."""
 
 
 class _State(NamedTuple):
-    """The last token that was ``granted``, whether the lock is still ``held``, and the token of the last write."""
+    """A lock's state: the last ``granted`` fencing token, whether it is still ``held``, and the last write's token."""
 
     granted: int = -1
     held: bool = False
@@ -70,17 +70,22 @@ class FencedLock(Machine):
                 self._acquires.setdefault(token, operation)
 
     def flaw(self) -> Finding | None:
-        """Return the violation of the first operation with a duplicate or outdated token, or else an unknown token."""
+        """Return a violation that is evident from the fencing tokens alone, or None.
+
+        That is the first operation with a duplicate or outdated token or, if there is none, one with a token that no
+        acquire returned.
+        """
         for operation, highest in self._with_highest_before():
             if finding := self._duplicate_token(operation) or self._outdated_token(operation, highest):
                 return finding
         return self._unknown_token()
 
     def _with_highest_before(self) -> Iterator[tuple[Operation, Operation | None]]:
-        """Yield each operation, with the one whose token it must not fall below.
+        """Yield each operation, paired with the earlier operation whose fencing token is a lower bound for its own.
 
-        That is the acquire with the highest token among those that ended before the operation began. For a write it is
-        such a write, because the resource knows only the tokens of writes.
+        The earlier operation is the acquire with the highest token among those that ended before the operation began.
+        For a write, it is the earlier write with the highest token, because the protected resource knows only the
+        tokens of writes.
         """
         unfinished = sorted(self._tokens, key=lambda each: -each.returned)
         highest: dict[str, Operation] = {}

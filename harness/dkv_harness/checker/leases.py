@@ -1,12 +1,12 @@
-"""Checks that the times for which a lock was promised to two holders never overlap.
+"""Checks that the periods for which a lock was promised to two holders never overlap.
 
-An answer promises the lock until the time of sending plus its ``ttl`` and ``waited``, or until its holder sends the
-release. The promise begins with the grant, whose time no client sees. But fencing tokens tell the order of the grants.
-So it is also an overlap if an answer still promises time after a later grant was answered. And a holder that gets
-a new token within its promised time had lost the lock, even if nobody else took it.
+An answer promises the lock until the request's send time plus its ``ttl`` and ``waited``, or until the holder sends the
+release. The promise begins with the grant, whose time no client sees. But fencing tokens give the order of the grants.
+So it is also an overlap if an earlier grant's promise lasts beyond the answer to a later grant. And if a holder gets a
+new token within its promised period, it had lost the lock, even if nobody else took it.
 
-Fencing tokens alone do not show this fault: they stay in order when a lock passes on too early. They have a rule
-of their own, which no wrong clock excuses: two holders of a lock never get the same token.
+Fencing tokens alone do not reveal this fault, because they stay in order when a lock is passed on too early. They are
+checked by a separate rule, which applies even while a clock is wrong: two holders of a lock never get the same token.
 """
 
 from __future__ import annotations
@@ -18,11 +18,17 @@ from dkv_harness.history.records import Check, Validity
 
 NAME = "one holder at a time"
 ROUNDING_S = 0.003
-"""The end of a promise that is not judged. A node rounds three times to milliseconds between a grant and its expiry."""
+"""The tolerance for rounding: this last part of a lease is not checked for overlaps.
+
+A node rounds three times to milliseconds between a grant and its expiry.
+"""
 
 
 class Lease(NamedTuple):
-    """What one answer promised. All times are on one clock, which runs on while the testbed is suspended."""
+    """The period for which one answer promised a lock to its holder.
+
+    All times are on one clock, which keeps running while the testbed is suspended.
+    """
 
     lock: str
     holder: str
@@ -34,7 +40,10 @@ class Lease(NamedTuple):
 
 
 class Overlap(NamedTuple):
-    """A violation that was seen at ``time_s``, of requests that were sent from ``since_s`` on (the run's clock)."""
+    """A violation of a lock's lease, which was detected at ``time_s``.
+
+    The requests involved were sent from ``since_s`` on. Both times are on the run's clock.
+    """
 
     since_s: float
     time_s: float
@@ -43,7 +52,10 @@ class Overlap(NamedTuple):
 
 
 class Leases:
-    """Hears of every grant, renewal and release when it happens. ``clock`` is the run's, and only dates overlaps."""
+    """Checks that no two leases of a lock overlap. It must be told of every grant, renewal and release at once.
+
+    ``clock`` is the run's clock, and is used only for the timestamps of overlaps.
+    """
 
     def __init__(self) -> None:
         self.clock: Callable[[], float] = float
@@ -55,7 +67,7 @@ class Leases:
         self._count = 0
 
     def grant(self, lease: Lease) -> None:
-        """Judge an answer that has just arrived."""
+        """Check a lease that has just been granted or renewed against the lock's other leases, and record it."""
         self._check_token(lease)
         now_s = lease.answered_s + ROUNDING_S
         if lease.until_s <= now_s:
@@ -73,7 +85,7 @@ class Leases:
         holders[lease.holder] = max(lease, holders.get(lease.holder, lease), key=lambda each: each.until_s)
 
     def release(self, lock: str, holder: str) -> None:
-        """End a holder's promise. Call it before the release is sent."""
+        """Record that ``holder`` gives up its lease of ``lock``. Call this before the release is sent."""
         self._open.get(lock, {}).pop(holder, None)
 
     def check(self, excused: Sequence[tuple[float, float]]) -> Check:

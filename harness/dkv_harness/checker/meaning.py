@@ -122,10 +122,10 @@ def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> 
 
 
 def _surprises(events: Iterable[Event]) -> tuple[str | int | None, bool]:
-    """Look for signs of wrong assumptions.
+    """Look for signs that the history was judged under wrong assumptions, such as a wrong initial value.
 
-    Return the first value that was read before any write of it was invoked, and whether a read returned nil after an
-    acknowledged write.
+    Return a pair. The first item is the first value that was read before any write of it was invoked. The second is
+    whether a read returned nil after an acknowledged write.
     """
     unwritten = None
     lost = False

@@ -1,11 +1,11 @@
 """Shrinks a key's history to a few operations that are not linearizable by themselves.
 
-Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction is
-one that keeps a linearizable history linearizable. That holds if each remaining observer (an action that only reads)
-keeps every change that may have produced what it saw:
+Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction
+must keep a linearizable history linearizable. That holds if each remaining observer (an action that only reads) keeps
+every change that may have produced the state that it saw:
 
-- For a register, these are the changes to that value that were not certainly overwritten before. If one of them is left
-  out, so is the observer. A cas or delete that depended on it becomes an unconditional write.
+- For a register, these are the writes of that value that were not certainly overwritten before. If one of them is left
+  out, the observer is left out too. A cas or delete that depended on it becomes an unconditional write.
 - For a state that grows by steps, such as a list, these are the steps whose elements the observer saw.
 """
 
@@ -25,14 +25,16 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 
 STEPS_MAX = 100_000
-"""The most search steps for checking one subset. An undecided subset counts as linearizable."""
+"""The step limit for checking one subset of the actions. An undecided subset counts as linearizable."""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
 LATER_OVERWRITES_MAX = 20
 SCANNED_MAX = 20_000_000
 SCANS_MIN = 128
-"""Where the state grows by steps, each read in a subset costs a scan of all actions. So a subset is limited to
-``SCANNED_MAX`` scanned actions, which take about 5 s, but it may always have ``SCANS_MIN`` actions.
+"""The number of actions that a subset of a history may always have, whatever it costs to check.
+
+For a state that grows by steps, such as a list, each read in a subset costs a scan of all actions. So a larger subset
+is limited to ``SCANNED_MAX`` scanned actions, which take about 5 s.
 """
 
 
@@ -42,7 +44,8 @@ def shortest_prefix(
     """Return the index in the history of the completion at which the history stops being linearizable.
 
     ``refuted`` returns whether some operations are not linearizable, and must be true of ``operations``. ``guess_s`` is
-    the likely time of that completion. It only saves calls of ``refuted``, which are then made at growing distances.
+    the likely time of that completion. It only reduces the number of calls of ``refuted``: the search starts there, and
+    moves away in growing steps.
     """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
 
@@ -115,7 +118,11 @@ class Reduction:
             size = max(1, min(size // 2, len(kept) // 2))
 
     def _with_later_overwrites(self, kept: list[int]) -> list[int]:
-        """Replace each kept change that serves only to overwrite a value by the latest change that serves as well."""
+        """Replace each write in ``kept`` that is only needed to overwrite a value with the latest write that also does
+        so.
+
+        The result is still not linearizable.
+        """
         needed = set().union(*map(self._needs, kept))
         for old in kept:
             if self._is_budget_spent and len(kept) > LATER_OVERWRITES_MAX:
@@ -160,7 +167,7 @@ class Reduction:
         return kept
 
     def closed(self, kept: set[int]) -> list[int]:
-        """Return ``kept`` sorted, without the observers that depend on a change which is not in ``kept``."""
+        """Return ``kept`` sorted, without the reads that depend on a write which is not in ``kept``."""
         lacking = [index for index in kept if self._actions[index].kind in OBSERVERS and not self._needs(index) <= kept]
         return sorted(kept.difference(lacking))
 

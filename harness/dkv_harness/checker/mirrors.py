@@ -1,10 +1,10 @@
-"""Checks that a mirror (``client.mirror``) shows only whole batches. No I/O.
+"""Checks that a mirror (``client.mirror``, a client's local copy of keys) shows only whole batches. No I/O.
 
 The keys lie in a few *folders*, each with a hash tag of its own. A batch has a number, which determines the whole
-content of each folder that it writes. So any key of a snapshot tells what all the others must be.
+content of each folder that it writes. So any key of a snapshot determines what all the other keys must be.
 
 With one Raft group, each batch writes all folders, and a snapshot must show the same batch in all. With several groups,
-dkv promises that only within one tag, so each folder is judged alone.
+dkv guarantees that only within one tag, so each folder is judged separately.
 """
 
 from __future__ import annotations
@@ -19,14 +19,19 @@ NAME = "mirrors"
 PREFIX = "mirror/"
 FOLDERS = (f"{PREFIX}{{a}}/", f"{PREFIX}{{b}}/")
 FOLDER_KEYS = 100
-"""More than a node writes to a watcher at once, so that a batch arrives in parts."""
+"""The number of keys in each folder.
+
+It is more than a node sends to a watcher in one write, so that a batch arrives in parts.
+"""
 DELETED_EVERY = 10
 
 Snapshot = Mapping[str, str | bytes]
 
 
 def batch_of(number: int, folders: Sequence[str]) -> dict[str, str | None]:
-    """Return what this batch writes. It deletes every tenth key, which is shown as None, and sets the others."""
+    """Return the keys and values that the batch ``number`` writes. Every tenth key is deleted, and has the
+    value None.
+    """
     return {
         f"{folder}{key}": str(number) if (key + number) % DELETED_EVERY else None
         for folder in folders
@@ -52,7 +57,7 @@ def torn(snapshot: Snapshot, folders: Sequence[str]) -> str:
 
 
 class Snapshots:
-    """Judges each snapshot when a mirror shows it, and keeps the first violation."""
+    """Checks each snapshot of a client's mirror (its local copy of keys), and keeps the first violation."""
 
     def __init__(self, *, is_sharded: bool) -> None:
         self._scopes: list[Sequence[str]] = [[folder] for folder in FOLDERS] if is_sharded else [FOLDERS]

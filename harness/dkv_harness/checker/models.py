@@ -179,7 +179,7 @@ def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None =
 
 
 def _is_elles(operation: Operation) -> bool:
-    """Whether the operation is a transaction as Jepsen's Elle knows them: without comparisons, deletions and scans."""
+    """Whether the operation is a transaction in the form of Jepsen's Elle, without comparisons, deletions or scans."""
     if operation.f != "txn" or isinstance(operation.value, dict):
         return False
     commands = operation.value if isinstance(operation.value, list | tuple) else ()

@@ -5,8 +5,9 @@ configuration that has come furthest is continued first. Operations that were an
 outcome are *optional*, and are tried last, because most of them never took effect.
 
 Tracking which optional operations were used makes the search exponential in their number. So if there are finitely many
-states, each optional operation may at first take effect any number of times. If even that gives no valid order, there
-is none. If the order that is found uses some of them twice, the search restarts and allows those only once.
+states, each optional operation may at first take effect any number of times. If even that gives no valid order, none
+exists. If the order that is found uses some optional operations twice, the search restarts and allows these operations
+only once.
 """
 
 from __future__ import annotations
@@ -24,14 +25,16 @@ from dkv_harness.history.operations import Operation
 CONFIGURATIONS_MAX = 600_000
 """The search gives up when it remembers this many configurations, which take some 300 MB if their states are small."""
 DETOUR = 6
-"""The penalty for trying an operation of unknown outcome. Placing a required operation lowers the cost by 1, so about
-this many of the last operations are reordered before an unknown one is tried.
+"""The cost that the best-first search adds for trying an operation of unknown outcome.
+
+Placing an answered operation lowers the cost by 1. So about this many of the last operations are reordered before one
+of unknown outcome is tried.
 """
 STATES_SHOWN_MAX = 4
 
 
 class Times(Enum):
-    """How often a move takes effect."""
+    """How many times an operation (a ``Move``) may take effect in the order that is searched for."""
 
     ONCE = 0
     AT_MOST_ONCE = 1
@@ -61,15 +64,19 @@ class Move:
 
 
 Awaited = Callable[[Move, Any, Any], Iterable[Move]]
-"""Given a move and the states before and after it, returns the required moves that must be placed by then."""
+"""A function that lets the search prune orders that are bound to fail.
+
+Given a move and the states before and after it, it returns the answered moves that must have taken effect by then.
+"""
 
 
 class _Configuration(NamedTuple):
     """A node of the search.
 
-    The required moves are sorted by deadline. All those before index ``first`` are placed, and ``placed`` has a bit for
-    each placed one from there on. ``latest`` is the position of the last invocation among the placed ones. ``used`` has
-    a bit for each optional move that took effect, and ``twice`` for each that did so more than once.
+    The moves of answered operations are sorted by deadline. All those before index ``first`` have taken effect, and
+    ``placed`` has a bit for each later one that has too. ``latest`` is the position of the last invocation among these
+    moves. ``used`` has a bit for each move of unknown outcome that took effect, and ``twice`` for each that did so more
+    than once.
     """
 
     first: int
@@ -133,7 +140,10 @@ class Orders:
 
     @property
     def obstacle(self) -> Operation:
-        """The first operation that no order got past. ``last_states`` has some of the states that it was tried in."""
+        """The first operation that no order of the search could linearize.
+
+        ``last_states`` has some of the states in which it was tried.
+        """
         return self._required[min(self._furthest, len(self._required) - 1)].operation
 
     def moment(self) -> tuple[int, float]:
@@ -216,9 +226,9 @@ class Orders:
 
 
 def _open_at_deadlines(moves: Sequence[Move]) -> list[list[int]]:
-    """Return for each move the indices of the moves that have begun and are not yet past their deadline at its own.
+    """Return, for each move, the indices of the moves that are in progress at that move's deadline.
 
-    ``moves`` is sorted by deadline.
+    These have been invoked by then, and their own deadline is not earlier. ``moves`` is sorted by deadline.
     """
     coming = sorted(range(len(moves)), key=lambda place: -moves[place].operation.invoked)
     found = []

@@ -24,7 +24,10 @@ from dkv_harness.history.operations import NEVER, Operation
 
 
 WITNESSES_MAX: Final = 50
-"""How many witnesses ``idle_actions`` tries for each mismatch. If none of these fits, a later one hardly ever does."""
+"""How many other actions ``idle_actions`` examines for proof that a failed cas could have seen another value.
+
+If none of these gives the proof, a later one hardly ever does.
+"""
 BEGINNING: Final = -1
 
 
@@ -77,8 +80,8 @@ def _proves_other_state(witness: Action, state: Any) -> bool:
 def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operation, int]:
     """Find the operations of unknown outcome that took effect, because a value that only they write was seen.
 
-    Return the position by which each had taken effect. ``there`` has the values that may have been produced or found
-    before these actions; seeing one of those proves nothing.
+    Return the position by which each had taken effect. ``there`` has the values that may have been written or read
+    before these actions. Seeing one of those values proves nothing.
     """
     makers: dict[Any, list[Action]] = {}
     for action in actions:
@@ -211,7 +214,7 @@ def singles(kinds: list[Kind], gives: list[int], states: int, initial: set[int])
 
 
 DEAD: Final = 0
-"""The number that all *dead* states share. A state is dead if no remaining action needs it (rule 2)."""
+"""The number that all *dead* states share. A state is dead if no remaining action needs it (rule 2 in ``search``)."""
 Start = tuple[Any, frozenset[Operation]]
 """A configuration to start a search from: a state, and the operations that have already taken effect in it."""
 
@@ -263,7 +266,7 @@ class Problem:
         self._steps: dict[tuple[int, int], int] = {}
 
     def _without_idle_mismatches(self, actions: Sequence[Action], initial: Sequence[Start]) -> Sequence[Action]:
-        """Return the actions without the mismatches that every order satisfies."""
+        """Return the actions without the failed cas operations that would be possible in every order."""
         if self.stepped:
             return actions
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
@@ -272,7 +275,7 @@ class Problem:
         return [action for action in actions if action not in idle] if idle else actions
 
     def _earlier_values(self, initial: Sequence[Start]) -> set[Any]:
-        """Return the values that may have been produced or found before the start."""
+        """Return the values that may have been written or read before the point at which this search starts."""
         used = frozenset[Operation]().union(*(operations for _, operations in initial))
         before = [action for action in self.actions if action.operation in used]
         return {value for value, _ in initial}.union(*((action.need, action.gives) for action in before))
@@ -293,8 +296,8 @@ class Problem:
     def _without_unseen_writes(self, actions: Sequence[Action]) -> list[Action]:
         """Return the actions without those of unknown outcome that write a value which no action needs.
 
-        Such a write can be dropped from any order, because only another overwrite can follow it. That is not so if an
-        action needs anything *but* a certain value, so then all actions are kept.
+        Such a write can be dropped from any order, because only another overwrite can follow it. That does not hold if
+        some action needs any value *except* a certain one. In that case all actions are kept.
         """
         if not self.final or self.stepped or any(action.kind in (SEES_NOT, ENDS) for action in actions):
             return list(actions)
@@ -331,14 +334,17 @@ class Problem:
         self.events = [signed_index for _, signed_index in timed]
 
     def tempting(self, state: int) -> bool:
-        """Whether an action of unknown outcome may need a state of this state's cluster."""
+        """Whether an action of unknown outcome may need ``state``, or another state in its chain of cas operations.
+
+        ``Stays`` calls such a chain a *cluster*.
+        """
         return self.stays is not None and self.stays.cluster[state] in self.stays.tempting
 
     def _due(self) -> list[int]:
-        """Return for each action the position by which it must have taken effect.
+        """Return for each action the position in the history by which it must have taken effect.
 
-        That is its deadline. For a write of a single state, it is the earliest deadline in the state's
-        ``Stays.blocks``.
+        Normally that is the action's deadline. For a write of a state that no other action produces, it is the earliest
+        deadline of the actions in that state's ``Stays.blocks``.
         """
         due = list(self.deadline)
         if self.stays is not None:
@@ -349,7 +355,10 @@ class Problem:
         return due
 
     def _next_due(self, *kinds: Kind) -> list[int]:
-        """Return for each event the earliest ``due`` of the known changes of these kinds that are invoked after it."""
+        """Return, for each event, the earliest ``due`` position of any later action of these ``kinds``.
+
+        Only actions that are invoked after the event, and that certainly took effect, count.
+        """
         earliest = NEVER
         found = [NEVER] * len(self.events)
         for position in range(len(self.events) - 1, -1, -1):
@@ -380,7 +389,7 @@ class Problem:
         return self._number(value)
 
     def _leads_anywhere(self, value: Any) -> bool:
-        """Whether steps from this state may lead to one that is observed."""
+        """Whether appends or increments can lead from the state ``value`` to a state that some read saw."""
         assert self.model.precedes is not None
         # In sorted order, the observed texts or numbers that can grow out of a value come directly after it.
         if self._sorted is not None:
@@ -389,7 +398,9 @@ class Problem:
         return any(self.model.precedes(value, seen) for seen in self._observed)
 
     def step(self, state: int, index: int) -> int:
-        """Return the state after a STEPS action. A dead state stays dead."""
+        """Return the state after a STEPS action (an append or increment). ``DEAD``, which no action needs, stays
+        ``DEAD``.
+        """
         if state == DEAD:
             return DEAD
         known = self._steps.get((state, self.alike[index]))
@@ -451,7 +462,7 @@ class Prospects:
         return self._problem.kind[index] is SEES and self._problem.deadline[index] < self._problem.horizon
 
     def _waits(self, index: int) -> bool:
-        """Whether the action must find the state that it needs before the horizon."""
+        """Whether the action needs a certain state, and must find it before the position at which the search stops."""
         problem = self._problem
         kind = problem.kind[index]
         waits = kind is SEES or (kind is SWAPS and problem.known[index])
@@ -483,7 +494,7 @@ class Prospects:
             self._future_makers[maker] -= 1
 
     def end(self, index: int, bit: int) -> bool:
-        """Note that the action has returned. Return whether the state that it needed is dead from now on."""
+        """Record that the action has returned. Return whether no remaining action needs the state that it needed."""
         problem = self._problem
         kind = problem.kind[index]
         need = problem.need[index]
@@ -505,13 +516,13 @@ class Prospects:
         return not self._mentions[need] and problem.final and not problem.stepped
 
     def satisfied(self, state: int) -> int:
-        """Return the mask of the open observers that this state satisfies."""
+        """Return the bit mask of the unfinished read-only actions whose result is consistent with ``state``."""
         return self._sees.get(state, 0) | (self._not_all & ~self._not.get(state, 0))
 
     def loss(self, state: int) -> tuple[int, int]:
-        """Return two masks that tell whether a configuration may leave ``state`` (rule 3).
+        """Return two bit masks of actions that show whether the search may leave ``state`` (rule 3 in ``search``).
 
-        The first has the actions that need the state, or all bits if some of those are still to come. The second has
+        The first has the actions that need the state, or all bits if some of those are not invoked yet. The second has
         the actions that produce the state. A configuration must not leave the state if all producers have taken effect
         in it, but some action that needs the state has not.
         """
@@ -521,9 +532,12 @@ class Prospects:
         return -1 if self._future_waiting.get(state, 0) else self._waiting.get(state, 0), self._makers.get(maker, 0)
 
     def hopeless(self, mask: int) -> bool:
-        """Whether a configuration with this mask must not enter a dead state, in a model whose state grows (rule 9).
+        """Whether a configuration would be bound to fail if it entered a state that no action needs (rule 9 in
+        ``search``).
 
-        Only an overwrite leads out of such a state. If no overwrite is left, a remaining read can never be satisfied.
+        ``mask`` has the actions that have taken effect in the configuration. This applies to a model whose state grows,
+        such as a list, where only an overwrite leads out of such a state. If no overwrite is left, a remaining read can
+        never be satisfied.
         """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False

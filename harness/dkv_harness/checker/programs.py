@@ -20,7 +20,10 @@ from dkv_harness.history.requests import LOST, UNTOLD, Command, Request, compari
 
 
 class Condition(NamedTuple):
-    """A comparison of a key's value with ``operand``. An absent key has None, which is neither less nor greater."""
+    """A comparison of a key's value with ``operand``.
+
+    The value of an absent key is None, which is neither less nor greater than any operand.
+    """
 
     key: Any
     relation: str

@@ -17,7 +17,7 @@ from dkv_harness.history.operations import NEVER, HistoryError, Operation
 ELEMENTS_A_STEP = 100
 """Copying a queue of this many elements costs about as much as the rest of a step of the search."""
 State = tuple[Any, ...]
-"""The queue's elements. Those that no dequeue returns cannot be told apart, so they are all None."""
+"""The queue's elements. Elements that no dequeue ever returns cannot be told apart, so they are all stored as None."""
 
 
 class Queue(Machine):

@@ -29,19 +29,25 @@ LETTERS_MAX = 10_000
 
 
 class Flaw(Enum):
-    """Why there is no linearization."""
+    """The reason why the history of a list or set is not linearizable."""
 
     THIN_AIR = "thin air"
-    """The read ``first`` has an element that was never added, or has it more often than it was added."""
+    """The read ``Refutation.first`` returned an element that was never added, or more copies than were added."""
     DIVERGED = "diverged"
-    """Neither of two reads can have grown out of the other."""
+    """Two reads returned values of which neither can be obtained by adding elements to the other."""
     ORDER = "order"
-    """``first`` ended before ``second`` began, but ranks after it. ``witness`` is a read that shows the ranks."""
+    """The action ``Refutation.first`` ended before ``second`` began, but must have taken effect after it.
+
+    ``witness`` is a read whose result shows the required order.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Refutation:
-    """The actions that contradict each other. For THIN_AIR, ``element`` is the element in question."""
+    """The proof that a history is not linearizable: the kind of flaw, and the actions that contradict each other.
+
+    If the flaw is ``THIN_AIR`` (a read returned an element that was not added), ``element`` is that element.
+    """
 
     flaw: Flaw
     first: Action
@@ -59,10 +65,10 @@ def applies(model: Model, actions: Sequence[Action]) -> bool:
 
 
 def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Action]]:
-    """Recast a history of a text that is only appended to as a history of a list, so that ranks can decide it.
+    """Convert the history of an append-only string into the history of a list, which ``refute`` can check.
 
-    That works only if each text splits into pieces in one way: no piece begins with another, and each was appended
-    once. Any other history is returned as it is.
+    That works only if each string splits into its appended pieces in exactly one way: no piece begins with another
+    piece, and each piece was appended once. Any other history is returned unchanged.
     """
     if model is not KV or any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return model, actions
@@ -153,7 +159,10 @@ def _out_of_order(actions: Sequence[Action], ranks: dict[Action, Rank], reads: S
 
 @dataclass(frozen=True, slots=True)
 class Decline:
-    """Two reads of which ``later`` began after ``earlier`` ended, but found a value that did not grow out of it."""
+    """A violation in a value that may only grow: a later read returned a value that does not extend an earlier one.
+
+    The read ``later`` began after the read ``earlier`` had ended.
+    """
 
     earlier: Action
     later: Action
@@ -169,10 +178,13 @@ class OutOfBounds:
 
 
 def refute_growth(model: Model, actions: Sequence[Action]) -> Decline | OutOfBounds | None:
-    """Look for a simple violation of a value that only grows. None means that none was found, which proves nothing.
+    """Look for a simple linearizability violation in the history of a value that only grows.
 
-    A later read must not find an earlier stage. A counter that is never decremented must be at least the sum of the
-    increments that were acknowledged before a read began, and at most the sum of those invoked before the read ended.
+    The result None means that no violation was found. It does not prove that the history is linearizable.
+
+    A later read must not return an older value than an earlier read. A counter that is never decremented must be at
+    least the sum of the increments that were acknowledged before a read began, and at most the sum of those invoked
+    before the read ended.
     """
     if any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return None

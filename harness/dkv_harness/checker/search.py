@@ -51,12 +51,12 @@ NOTHING: Final = -1
 
 
 class Hideable(NamedTuple):
-    """An open write that may be hidden (overwritten before any action sees it), with the actions hidden along with it.
+    """A write in progress that may be *hidden*, which means overwritten before any action sees its value.
 
-    ``mask`` has the bits of all these actions, and they must be placed by position ``due``. ``latest`` is the position
-    by which some overwrite that is not yet invoked must take effect. If ``latest`` is not after ``due``, the write can
-    be hidden before that overwrite instead of now. ``hidden`` is the state that the write produces, if a reader may
-    still need it, and else NOTHING.
+    ``mask`` has the bits of the write and of the actions that are hidden along with it. They must all take effect by
+    the position ``due`` in the history. ``latest`` is the position by which some overwrite that is not yet invoked must
+    take effect. If ``latest`` is not after ``due``, the write can be hidden before that overwrite instead of now.
+    ``hidden`` is the state that the write produces if a reader may still need that state, and otherwise NOTHING.
     """
 
     due: int
@@ -67,15 +67,16 @@ class Hideable(NamedTuple):
 
 
 class Hiding:
-    """The open writes that may be hidden at one return: placed directly before a write that overwrites them.
+    """The writes in progress that the search may *hide* when it processes the return of one action.
 
-    This implements rules 4 and 5. A write of a value that occurs once is hidden together with its *block*: its readers,
-    and the cas that follow from it with their readers. That is possible once all of them have been invoked.
-    ``together`` maps such a value to the mask of its block.
+    To hide a write is to order it directly before a write that overwrites it. This implements rules 4 and 5 of the
+    module docstring. A write of a value that occurs once is hidden together with its *block*: the reads of that value,
+    the chain of compare-and-set operations that start from it, and the reads of their results. That is possible once
+    all of them have been invoked. ``together`` maps such a value to the bit mask of its block.
 
     ``free`` is the mask of the actions that can be hidden without ruling out any order. ``rows`` has the other hideable
-    writes, sorted by ``due``. ``over`` has the open known actions that can hide others, sorted, as (due, bit, whether
-    the action can also hide a write that leaves the key absent).
+    writes, sorted by ``due``. ``over`` has the actions in progress that certainly took effect and can hide others,
+    sorted, as (due, bit, whether the action can also hide a write that leaves the key absent).
     """
 
     def __init__(
@@ -121,9 +122,10 @@ class Hiding:
 
 
 def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
-    """Return the mask of the block (see ``Hiding``) of the state ``given``.
+    """Return the bit mask of the actions that must be hidden along with the write of the state ``given``.
 
-    Return 0 if the state has no block, or if a member of the block is not yet invoked.
+    These actions are the state's *block* (see ``Hiding``). Return 0 if the state has no block, or if a member of the
+    block is not yet invoked.
     """
     stays = problem.stays
     if stays is None or not problem.final or stays.until[given] > moment:
@@ -135,31 +137,33 @@ def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
 
 
 Move = tuple[int, int, int]
-"""The result of placing an action: the new state, the new mask of placed actions, and a mask of observers.
+"""The result of appending an action to the linearization: (new state, mask of placed actions, observer mask).
 
-A write may be placed next only if the new state is seen, since otherwise that write would hide it (rule 4). The
-observers in the third field do not count as seeing it. If the third field is ALWAYS_SEEN, a write may follow in any
-case.
+A write may be placed next only if some action has seen the new state, since otherwise that write would hide the state
+(rule 4 of the module docstring). The observers (read-only actions) in the third field do not count as seeing the state.
+If the third field is ALWAYS_SEEN, a write may follow in any case.
 """
 ALWAYS_SEEN: Final = -1
 Row = tuple[int, int, int, int, bool, int]
-"""An action that may be placed in a given state.
+"""An action that may come next in the linearization, in a given state.
 
-The fields are its bit, the mask of the equivalent actions that go first (rule 6), its index, the state after it,
-whether it is known, and the mask of the actions that must be placed by then (rule 10).
+The fields are the action's bit, the mask of the equivalent actions that must go first (rule 6 of the module docstring),
+the action's index, the state after it, whether it certainly took effect, and the mask of the actions that must have
+taken effect by then (rule 10).
 """
 IMPOSSIBLE: Final = -1
-"""The result of ``_placed_before`` for a state that no configuration may produce yet."""
+"""The value that ``Moves._placed_before`` returns for a state that must not be produced yet."""
 
 
 class Moves:
-    """Works out which actions a configuration may place next, at the return of the action ``goal``.
+    """Computes which actions may come next in the linearization, when the action ``goal`` returns.
 
-    An instance serves one return. It caches what is the same for all configurations, and what depends only on the
-    state.
+    An instance is used for one return only. It caches the results that are the same for all configurations (candidate
+    linearizations), and those that depend only on the state.
 
-    ``open_`` has the open changes as (deadline, index), sorted, and ``observers`` the open observers. ``bits`` maps an
-    action to its bit. ``now`` maps a state to itself, or to DEAD if no remaining action needs it.
+    ``open_`` has the state-changing actions in progress as sorted (deadline, index) pairs, and ``observers`` has the
+    read-only actions in progress. ``bits`` maps an action to its bit. ``now`` maps a state to itself, or to DEAD if no
+    remaining action needs that state.
     """
 
     def __init__(
@@ -186,10 +190,11 @@ class Moves:
         self._hiding = hiding
 
     def of(self, state: int, mask: int, overwritable: bool) -> list[Move]:
-        """Return the moves of a configuration.
+        """Return the possible next steps from ``state``, given the ``mask`` of the actions that have taken effect.
 
-        ``overwritable`` says whether a SETS may come next. It is false if the SETS would hide the last placed action,
-        because that order is tried as a group (rule 4).
+        ``overwritable`` says whether an unconditional write (``SETS``) may come next. It is false if that write would
+        overwrite the result of the last action unseen, because ``_overwrites`` tries that order as a group (rule 4 of
+        the module docstring).
         """
         kinds = self._problem.kind
         waiting, makers = self._loss(state)
@@ -216,7 +221,7 @@ class Moves:
         return moves
 
     def _rows_at(self, state: int) -> list[Row]:
-        """Return the actions that may be placed in this state, whatever the configuration's mask is."""
+        """Return the actions that may come next in ``state``, regardless of which actions have already taken effect."""
         problem = self._problem
         bits = self._bits
         now = self._now
@@ -273,9 +278,10 @@ class Moves:
     # ---- overwriting
 
     def _overwrites(self, known: bool, state: int, mask: int, after: int, first: int, moves: list[Move]) -> None:
-        """Add the moves that place a SETS, with each possible group of hidden writes before it (rules 4 and 5).
+        """Add to ``moves`` the steps that apply an unconditional write (``SETS``).
 
-        ``mask`` has the bit of the SETS already.
+        There is one step for each possible group of writes that it overwrites unseen (rules 4 and 5 of the module
+        docstring). ``mask`` already includes the bit of the unconditional write.
         """
         problem = self._problem
         together = self._hiding.together.get(after, 0)
@@ -313,7 +319,11 @@ class Moves:
             groups.append((group, position + 1))
 
     def _leads_back(self, after: int, state: int) -> bool:
-        """Whether steps may lead from ``after`` back to the overwritten ``state``, so that rule 3 does not apply."""
+        """Whether incremental updates (``STEPS``) may turn the state ``after`` back into the overwritten ``state``.
+
+        If so, ``state`` may be overwritten although an action still needs it: rule 3 of the module docstring does not
+        apply.
+        """
         precedes = self._problem.model.precedes
         values = self._problem.values
         return bool(self._problem.stepped and after != DEAD and precedes and precedes(values[after], values[state]))
@@ -324,15 +334,16 @@ WIDTH_MAX = 200_000
 """The search gives up when it holds this many configurations, which take some 70 MB."""
 
 COMPARISONS_PER_STEP: Final = 100
-"""This many comparisons of masks take as long as one step."""
+"""The number of bit mask comparisons that count as one search step, because they take about as long."""
 
 
 class Search:
-    """The breadth-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """A breadth-first search for a linearization. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
-    ``position`` counts the events that were processed, and ``width`` is the most configurations that were held at once.
-    If the history is not linearizable, ``failed`` is the action whose return left no configuration, and ``last`` has
-    the configurations before that return.
+    A *configuration* is one candidate: a state, and the set of unfinished actions that have taken effect. ``position``
+    counts the processed events, and ``width`` is the maximum number of configurations that were held at once. If the
+    history is not linearizable, ``failed`` is the action whose return left no configuration, and ``last`` has the
+    configurations before that return.
     """
 
     def __init__(self, problem: Problem, width_max: int = WIDTH_MAX) -> None:
@@ -352,7 +363,9 @@ class Search:
         self._configurations: set[Configuration] = self._begin()
 
     def _begin(self) -> set[Configuration]:
-        """Return the initial configurations, and mark the actions that they have already placed as invoked."""
+        """Return the search's initial configurations, and mark as invoked the actions that have taken effect
+        in them.
+        """
         problem = self.problem
         used = {index for _, indices in problem.initial for index in indices}
         for index in sorted(used):
@@ -392,7 +405,10 @@ class Search:
         return len(self._configurations)
 
     def reached(self) -> list[Start]:
-        """Return the configurations at the problem's horizon, in the form from which a later problem can start."""
+        """Return the configurations (candidate states) at the end of the searched part of the history.
+
+        They have the form from which the search of a later part can start.
+        """
         problem = self.problem
         open_ = [
             (bit, action.operation)
@@ -421,7 +437,10 @@ class Search:
             insort(self._open, (problem.deadline[index], index))
 
     def _place_observer(self, index: int) -> None:
-        """Place an observer that was just invoked in every configuration whose state satisfies it (rule 1)."""
+        """Mark a newly invoked read-only action as done in every configuration whose state matches its result.
+
+        This is rule 1 of the module docstring.
+        """
         kind = self.problem.kind[index]
         need = self.problem.need[index]
         bit = self._bit[index]
@@ -459,9 +478,9 @@ class Search:
         self._forget(index)
 
     def _forget(self, index: int) -> None:
-        """Free the bit of an action that has returned.
+        """Release the mask bit of an action that has returned, so that another action can use the bit.
 
-        If no other action needs the state that it needed, merge that state into DEAD.
+        If no other action needs the state that this action needed, replace that state with DEAD in all configurations.
         """
         problem = self.problem
         bit = self._bit[index]
@@ -479,9 +498,10 @@ class Search:
         return Hiding(self.problem, self._open, self._bit, self._now, self.position, self._prospects.negatives)
 
     def _without_needless_hiding(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Drop each configuration that differs from another only by having placed one more hideable group (rule 8).
+        """Drop each configuration that differs from another only in having hidden one more group of writes.
 
-        The other configuration can still hide that group before an unplaced overwrite that is due earlier (rule 4).
+        A write is hidden if it is overwritten before any action sees it. The other configuration can still hide that
+        group later, before a pending overwrite that has an earlier deadline. See rules 8 and 4 of the module docstring.
         """
         if all(self._bit[index] == returned for _, index in self._open):
             return configurations
@@ -504,7 +524,10 @@ class Search:
         return kept
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Drop each configuration that is no better than another (rule 8). None may have the bit ``returned``."""
+        """Return the configurations without those that another one dominates (rule 8 of the module docstring).
+
+        ``returned`` is the bit of the action that has just returned. It must not be set in any of the configurations.
+        """
         unknown = self._prospects.unknown
         observers = self._prospects.observers & ~returned
         told_apart = ~(unknown | observers)
@@ -527,9 +550,9 @@ class Search:
     # ---- placing
 
     def _place_only(self, starts: list[Configuration], index: int, done: set[Configuration]) -> None:
-        """Place the returning action in each of ``starts``, and add the results to ``done``.
+        """Apply the returning action ``index`` to each configuration in ``starts``, and add the results to ``done``.
 
-        This is the fast path for when it is the only open change.
+        This is the fast path of ``_place``, for when no other state-changing action is in progress.
         """
         problem = self.problem
         kind = problem.kind[index]
@@ -541,10 +564,11 @@ class Search:
             done.add((after, mask | self._prospects.satisfied(after)))
 
     def _place(self, starts: list[Configuration], index: int, done: set[Configuration]) -> bool:
-        """Place open actions in every allowed order that ends with the returning one, and add the results to ``done``.
+        """Apply the actions in progress in every allowed order that ends with the returning action ``index``.
 
-        Return False if there are too many configurations. Those that have used fewer actions of unknown outcome are
-        continued first, so that rule 8 can drop the others.
+        The search begins at the configurations in ``starts``, and adds the resulting ones to ``done``. Return False if
+        there are too many configurations. Those that have used fewer actions of unknown outcome are continued first, so
+        that the others can be dropped as dominated (rule 8 of the module docstring).
         """
         goal = self._bit[index]
         unknown = self._prospects.unknown

@@ -24,11 +24,14 @@ from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.checker.verdicts import Outcome
 
 STEP_COST = 5
-"""The steps that are counted for visiting one configuration. It costs this many times as much as in ``search``."""
+"""The number of search steps that are counted for visiting one configuration.
+
+A visit here costs this many times as much as a visit in the module ``search``.
+"""
 Element = tuple[Any, Any]
 """A key and one of its values."""
 State = tuple[Any, ...]
-"""The values of the keys that matter at present. ``Serial._slot`` gives each key's index."""
+"""The current values of the keys that the search still tracks. ``Serial._slot`` gives each key's index."""
 Configuration = tuple[State, int]
 UNREAD_VALUE = object()
 ANYTHING = object()
@@ -36,10 +39,10 @@ ANYTHING = object()
 
 
 class Serial:
-    """The search for a serial order. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """The search for a serial order of transactions. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
-    A key begins with its value in ``initials``, or else with ``initial``. If that is None, the key begins with whatever
-    is read first.
+    The initial value of a key is its entry in ``initials``, or ``initial`` if it has no entry. If that value is None,
+    the first value that is read from the key is taken as its initial value.
     """
 
     def __init__(
@@ -107,7 +110,10 @@ class Serial:
         return position, (operation.invoke_s if self._events[position] > 0 else operation.return_s) or 0.0
 
     def reached(self) -> int:
-        """Return the position in the history of the next event, or of the event that follows a failed return."""
+        """Return how far the search has got, as the position in the history of the next unprocessed event.
+
+        If the search has failed at the return of a transaction, that is the event after this return.
+        """
         signed_index = self._events[min(self.position, len(self._events) - 1)]
         operation = self.actions[abs(signed_index) - 1].operation
         return operation.invoked if signed_index > 0 else operation.returned
@@ -196,7 +202,7 @@ class Serial:
         return near
 
     def _with_reads_placed(self, configuration: Configuration) -> Configuration:
-        """Return the configuration with every read-only transaction placed that its state satisfies."""
+        """Return the configuration with each read-only transaction marked as done whose reads match its state."""
         state, mask = configuration
         for index, bit in self._bit.items():
             if not mask & bit and self._reads_only[index] and self._apply(state, index) == state:
@@ -241,7 +247,7 @@ class Serial:
 
 
 def _needs(action: Action) -> Iterator[Element]:
-    """Yield the values that a transaction must find: its reads of keys that it has not written before."""
+    """Yield the (key, value) pairs that a transaction read, except for keys that it had already written itself."""
     if not action.known:
         return
     own = set()

@@ -32,10 +32,11 @@ from dkv_harness.history.requests import SINGLE, WIDE
 
 TRIAL_STEPS_MAX = 100_000
 EXPLANATION_STEPS_MAX = 1_500_000
-"""The most search steps for one trial of excusing operations (TRIAL_STEPS_MAX), and for all trials of an explanation
-(EXPLANATION_STEPS_MAX). An explanation thus takes seconds at most.
+"""The step limits for explaining a violation, which keep an explanation to a few seconds at most.
 
-If a trial is undecided, the operations that it tried to excuse stay in the explanation.
+Each *trial* searches whether the violation remains if the answers of some operations are ignored. ``TRIAL_STEPS_MAX``
+limits one trial, and ``EXPLANATION_STEPS_MAX`` all trials together. If a trial reaches its limit, the operations that
+it tried to ignore stay in the explanation.
 """
 CLAUSES_MAX = 3
 KEYS_A_STEP = 50
@@ -45,10 +46,10 @@ Programs = Mapping[Operation, Sequence[Program]]
 
 
 def _is_whole(operations: Iterable[Operation]) -> bool:
-    """Whether the history is about one store, whose keys must all be judged together.
+    """Whether all operations of the history act on a single store, so that all keys must be checked together.
 
-    Alternatively, the ``key`` field of each transaction, scan or prefix deletion names one of several separate stores.
-    Raises HistoryError if only some operations name a store.
+    Otherwise the history covers several separate stores, and the ``key`` field of each transaction, scan or prefix
+    deletion names its store. Raises HistoryError if only some operations name a store.
     """
     found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
@@ -60,7 +61,7 @@ def _is_whole(operations: Iterable[Operation]) -> bool:
 
 
 class Store(Machine):
-    """Judges the history of one store."""
+    """Checks that the history of one key-value store is linearizable, with all keys treated as one object."""
 
     NAMES = (*WIDE, *SINGLE)
 
@@ -85,7 +86,10 @@ class Store(Machine):
         return Finding(self._sentence(kept), [*kept, *self._origins(kept)])
 
     def _origins(self, kept: Programs) -> Iterator[Operation]:
-        """Yield the writer of each value that ``kept`` read, if it has only one. The explanation then shows its age."""
+        """For each value that an operation in ``kept`` read, yield the operation that wrote it, if only one did.
+
+        With these writes, the explanation of a violation shows how old each value was.
+        """
         for need in {need for each in kept if each.answered for need in _needs(kept[each][0])}:
             makers = [each for each, programs in self._programs.items() if any(need in its for its in programs)]
             if len(makers) == 1:
@@ -103,7 +107,9 @@ class Store(Machine):
         return outcome is Outcome.NOT
 
     def _minimal_program(self, kept: Programs, operation: Operation) -> Program:
-        """Return the operation's program without the checks that the contradiction does not need."""
+        """Return the operation's ``Program`` (its writes and checks) without the checks that the violation does not
+        need.
+        """
         (program,) = kept[operation]
 
         def only(places: Sequence[int]) -> Program:
@@ -154,7 +160,7 @@ def _observations(programs: Iterable[Program]) -> Iterator[Observation]:
 
 
 def _needs(program: Program) -> Iterator[Put]:
-    """Yield the values that a program must find when it begins."""
+    """Yield the keys and values that the store must hold before the program runs, for its checks to pass."""
     own = set()
     for step in program:
         if isinstance(step, Put):

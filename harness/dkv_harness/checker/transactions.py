@@ -59,12 +59,15 @@ TRANSACTIONS = Model("transactions", None, {"txn": _transaction})
 
 
 def is_transactional(model: Model) -> bool:
-    """Whether the model is TRANSACTIONS, with whatever initial values."""
+    """Whether ``model`` is the TRANSACTIONS model, regardless of its initial values."""
     return model.name == TRANSACTIONS.name
 
 
 def appends_only(operations: Iterable[Operation]) -> bool:
-    """Whether the transactions append and never write, counting failed ones too. Raises HistoryError if malformed."""
+    """Whether the transactions contain appends but no plain writes. Failed transactions are counted too.
+
+    Raises HistoryError if a transaction is malformed.
+    """
     return {_micro(micro, False).f for each in operations for micro in each.value or ()} - {"r"} == {"append"}
 
 

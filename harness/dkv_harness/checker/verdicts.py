@@ -79,7 +79,10 @@ class Judgement:
 
 
 def overlap(operations: list[Operation]) -> int:
-    """Return the most operations that were open at once. One of unknown outcome stays open for ever."""
+    """Return the maximum number of operations that were in progress at the same time.
+
+    An operation of unknown outcome counts as in progress until the end of the history.
+    """
     ends = sorted([operation.returned for operation in operations])
     most = ended = 0
     for begun, invoked in enumerate(sorted([operation.invoked for operation in operations]), 1):

@@ -24,11 +24,11 @@ from dkv_harness.history.records import Check, Validity
 NAME = "watches"
 WRITES = ("write", "cas")
 BEHIND_S = 15
-"""How long a watcher may go without receiving an acknowledged change. Only seconds in which the cluster made progress
-count.
+"""The maximum time for which a watcher may fail to receive an acknowledged change.
 
-Without pings, dkv needs 4 s to find that a node is cut off, or 9 s to find that a connection is silent. The client may
-then spend 5 s on another node that is no better.
+Only the seconds in which the cluster made progress are counted. Without pings, dkv needs 4 s to detect that a node is
+cut off, or 9 s to detect that a connection is silent. The client may then spend 5 s on another node that cannot serve
+it either.
 """
 
 
@@ -86,11 +86,13 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
 
 
 def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sharded: bool) -> list[int]:
-    """Return, in order, the whole seconds in which the cluster made progress for a client of the nodes ``reached``.
+    """Return, sorted, the seconds of the run in which the cluster made progress.
 
-    In such a second a write was acknowledged and one of these nodes answered. So an outage or an overloaded machine is
-    not blamed on a watcher. In a sharded cluster one Raft group may be down while the others go on. There a second also
-    does not count if it overlaps a write that did not succeed, unless that was a cas with a mismatch.
+    A second counts if a write was acknowledged in it, and one of the nodes in ``reached`` (those that the client can
+    reach) answered. So a watcher is not blamed for an outage or an overloaded machine.
+
+    In a sharded cluster, one Raft group may be down while the others continue. There, a second does not count if it
+    overlaps an unsuccessful write. A compare-and-set that failed only because of a mismatch is not such a write.
     """
     written = set[int]()
     served = set[int]()
@@ -107,9 +109,10 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
 
 
 def behind(watchers: Sequence[Watcher], operations: Iterable[Operation], seconds: Sequence[int]) -> Check:
-    """Check that no watcher went without an acknowledged write for ``BEHIND_S`` seconds of progress.
+    """Check that every watcher received each acknowledged write within ``BEHIND_S`` seconds.
 
-    ``seconds`` is the result of ``progress``.
+    Only the seconds in which the cluster made progress are counted. ``seconds`` lists them, as ``progress`` returns
+    them.
     """
     writes = sorted(
         (each.return_s, each.key, _written(each))
@@ -148,7 +151,10 @@ def _unordered(heard: Sequence[Heard]) -> str:
 
 
 def _unexplained(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
-    """Describe the first event whose value was never written or was refused, or that came twice or out of order."""
+    """Describe the first watch event in ``heard`` that contradicts the operations in ``done``, or return "".
+
+    Such an event has a value that was never written or whose write was refused, or it arrived twice or out of order.
+    """
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
     begun_last = -1
     delivered = set[str]()

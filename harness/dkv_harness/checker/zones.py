@@ -26,12 +26,16 @@ from typing import Any
 from dkv_harness.checker.actions import Action, Kind, Model
 
 BEGINNING = -1
-"""The position at which a notional write of the initial value returned: before every event."""
+"""The position in the history at which the initial value counts as written: before every event."""
 
 
 @dataclass(slots=True)
 class _Cluster:
-    """The actions of one cluster, each with its rank in the chain, and their first return and last invocation."""
+    """A write, the chain of compare-and-set operations that start from its value, and the reads of these values.
+
+    Each action is stored with its rank, which is its position in that chain. The class also keeps the earliest return
+    and the latest invocation among the actions.
+    """
 
     first_return: int
     last_invocation: int
@@ -101,7 +105,11 @@ def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]
 def _fill(
     cluster: _Cluster, value: Any, rank: int, following: dict[Any, Action], observers: dict[Any, list[Action]]
 ) -> int:
-    """Add the reads of ``value``, the cas from it, the reads of its result, and so on. Return the number of cas."""
+    """Add to ``cluster`` the chain of actions that starts at ``value``, and return how many of them are cas.
+
+    The chain consists of the reads of ``value``, the compare-and-set (cas) that replaced it, the reads of the new
+    value, and so on.
+    """
     swaps = 0
     while True:
         for observer in observers.get(value, ()):
@@ -116,7 +124,10 @@ def _fill(
 
 
 def _in_order(cluster: _Cluster) -> bool:
-    """Whether no action of the cluster ended before one of lower rank began."""
+    """Whether the order of a write's chain of actions (``cluster``) agrees with real time.
+
+    It does if no action ended before an action that comes earlier in the chain began.
+    """
     if len(cluster.ranked) < 2:
         return True
     begun = sorted(cluster.ranked, key=lambda pair: pair[0].operation.invoked)
@@ -133,7 +144,10 @@ def _in_order(cluster: _Cluster) -> bool:
 
 
 def _can_be_ordered(clusters: Sequence[_Cluster]) -> bool:
-    """Whether there are no two clusters of which each must precede the other."""
+    """Whether the ``clusters`` (writes, each with the actions that depend on it) can be ordered in real time.
+
+    They can unless there are two clusters that must each precede the other.
+    """
     zones = [(cluster.first_return, cluster.last_invocation) for cluster in clusters]
     forward = sorted(zone for zone in zones if zone[0] < zone[1])
     if any(earlier[1] > later[0] for earlier, later in pairwise(forward)):

@@ -67,7 +67,7 @@ HELP_SECTIONS = {
 
 
 class BenchCommand(click.Command):
-    """A command whose help explains the options' values after the options."""
+    """A click command whose help ends with a section that explains the values of its options."""
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_options(context, formatter)

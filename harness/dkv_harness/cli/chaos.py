@@ -42,7 +42,7 @@ PLANNED = (
 )
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 VARIED = ("duration_s", "faults", "workload", "rate")
-"""The options whose defaults do not hold under ``--budget``."""
+"""The options whose usual defaults are not used if ``--budget`` is given, so that they can vary between runs."""
 HEADINGS = {
     "How long": "--budget --time --seed --seeds --known",
     "Cluster": "--system --nodes --groups --replicas --setting --node-command --port-offset",
@@ -78,7 +78,10 @@ LASTING_S_MIN = 0.2
 SEEDS_MAX = 100_000
 """The most seeds in one command. More would take weeks."""
 BEGAN = "DKV_HARNESS_BEGAN_S"
-"""The variable that hands the command's start on to the process that replaces it in a new network namespace."""
+"""The environment variable that holds the time at which the command started.
+
+It preserves that time when the command re-executes itself in a new network namespace.
+"""
 
 
 class Number(click.FloatRange):
@@ -359,7 +362,10 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
 
 def _refuse_what_a_plan_holds(context: click.Context) -> None:
-    """Raise click.UsageError for options that ``--replay`` or ``--shrink`` would silently ignore."""
+    """Raise click.UsageError if ``--replay`` or ``--shrink`` is combined with an option that it would ignore.
+
+    Both take these options from the recorded plan of the run.
+    """
     given = [name for name in ("replay", "shrink") if context.params[name] is not None]
     if len(given) > 1:
         raise click.UsageError("--replay and --shrink cannot be combined: give one of them at a time.")

@@ -112,11 +112,11 @@ IN_DIRECTORIES = ("history.jsonl", "history.edn", "history.txt")
 
 @dataclass(frozen=True, slots=True)
 class FileVerdict:
-    """The result for one file.
+    """The result of checking one history file.
 
-    If the file could not be understood, ``judgement`` is None and ``trouble`` says why. ``doubt`` says why the verdict
-    is unknown although every key was decided. If ``--promise`` named a consistency model, the verdict is that of
-    ``assessment``.
+    If the file could not be parsed, ``judgement`` is None and ``trouble`` is the error message. ``doubt`` is the reason
+    why the verdict is unknown although every key was decided. If ``--promise`` named a consistency model, the verdict
+    comes from ``assessment``.
     """
 
     path: str
@@ -161,7 +161,7 @@ def check_file(path: Path, meaning: Meaning = AS_TOLD, steps_max: int = STEPS_MA
 
 
 def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int) -> FileVerdict:
-    """Judge a history that was read. Raises HistoryError."""
+    """Check a parsed history, and return the verdict for its file. Raises HistoryError."""
     events = history.events
     loose = history.loose
     if history.header is None:
@@ -224,7 +224,10 @@ def _found(path: Path) -> Path:
 
 
 def _read(path: Path) -> files.History:
-    """Read a history. An unexpected error of a reader becomes a HistoryError too, so that the verdict is unknown."""
+    """Read a history file. An unexpected error of the parser is raised as a HistoryError too.
+
+    The caller turns a HistoryError into an unknown verdict.
+    """
     try:
         return files.read(path)
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
@@ -374,7 +377,7 @@ def _of_linearizability(verdict: FileVerdict, keys: Sequence[KeyVerdict]) -> Ite
 
 
 def document(verdict: FileVerdict) -> dict[str, Any]:
-    """Return the document of ``-o json``."""
+    """Return the verdict as the JSON object that ``-o json`` prints."""
     judgement = verdict.judgement
     found: dict[str, Any] = {"file": verdict.path, "validity": str(verdict.validity)}
     if judgement is None:

@@ -47,11 +47,12 @@ A fault takes effect only when a message, a write or a crash point runs into it.
 for an election.
 """
 LASTS_S = 0.1
-"""The planned duration of every fault. It matters only for faults that act repeatedly for as long as they last."""
+"""The planned duration of every fault that ``doctor`` tries. It matters only for faults that act repeatedly."""
 RELAY_DELAY_S = 0.001
 BELOW_TABLE = (Family.CLIENTS, Family.RESETS)
-"""The fault families that ``Doctor`` leaves out. ``examine_relay`` and ``examine_reset`` try them separately, and it is
-no failure if a machine lacks them.
+"""The fault families that ``Doctor`` does not try, and whose results are printed below the main table.
+
+``examine_relay`` and ``examine_reset`` try them separately. The command does not fail if a machine cannot inject them.
 """
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
@@ -61,11 +62,12 @@ GENTLE = tuple(
     if kind.family in (Family.LINKS, Family.CLOCK, Family.PAUSE)
     or name in ("some-messages", "disk-full", "slow-fsync", "transfer")
 )
-"""The kinds that end no process. They are tried one after the other."""
+"""The kinds of faults that do not terminate a process. ``doctor`` tries them one after the other."""
 DEADLY = (("io-error",), ("kill", "power-loss"), ("torn-write", "kill-at-fsync", "kill-at-point"))
-"""The kinds that end a process, in rounds. The kinds of one round are tried at once, each on its own node.
+"""The kinds of faults that terminate a process, grouped into rounds.
 
-``io-error`` has a round to itself, because a node runs into a failing disk only while the other nodes accept writes.
+The faults of one round are tried at the same time, each on a different node. ``io-error`` has a round to itself,
+because a node encounters a disk error only while the other nodes accept writes.
 """
 QUICK = {
     "volatile_s": 0.1,
@@ -86,7 +88,7 @@ TRIED_AS = {
     Part.MONOTONIC: "clock-jump",
     Part.WALL: "wall-jump",
 }
-"""The kind by which the injector of each part is tried."""
+"""For each part that a fault can affect (a link, a disk, a clock and so on), the fault that tests its injector."""
 PARTS = {
     "partition-ring": ("partition-bridge",),
     "kill-follower": ("kill",),
@@ -118,7 +120,10 @@ PARTS = {
     **dict.fromkeys(("zero-block", "cut-file", "lose-file", "damaged-election"), ("flip-bit",)),
     "purge": ("partition-minority-leader", "remove"),
 }
-"""The composite kinds, which are not tried themselves. Each is judged by the simpler kinds that use the same means."""
+"""Maps each composite kind of fault to the simpler kinds that use the same injection mechanisms.
+
+``doctor`` does not try a composite kind. It derives the result from the results of the simpler kinds.
+"""
 
 
 class State(StrEnum):
@@ -131,7 +136,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result for one kind of fault. ``by`` names the means, such as signals or the kernel."""
+    """Whether one kind of fault can be injected here. ``by`` names the mechanism, such as signals or the kernel."""
 
     kind: str
     family: str
@@ -155,7 +160,10 @@ BY = {
 
 
 class Doctor:
-    """Tries the faults. ``kernel_reason`` says why the kernel's network is unavailable, or is "" if it is used."""
+    """Tries each kind of fault on a small cluster, to find out which ones work on this machine.
+
+    ``kernel_reason`` says why network faults cannot be injected through the kernel, and is "" if they can.
+    """
 
     def __init__(self, target: Target, kernel_reason: str, say: Callable[[str], None]) -> None:
         self._target = target
@@ -166,9 +174,9 @@ class Doctor:
         self._world: World | None = None
 
     async def examine(self) -> list[Finding]:
-        """Return a finding for every kind outside BELOW_TABLE, in the order of the catalog.
+        """Start a cluster, try the faults, and return a ``Finding`` for each kind, in the order of the fault catalog.
 
-        Raises HarnessError if the cluster does not start.
+        The families in ``BELOW_TABLE`` are left out. Raises HarnessError if the cluster does not start.
         """
         self._say("starting a small cluster")
         await self._target.system.start()

@@ -38,7 +38,7 @@ from dkv_harness.runtime.terminal import clean
 _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark"))
 """The table's columns: all of them, and the essential ones for a narrow terminal."""
 REMARK = 30
-"""The width, in characters, that a remark needs to be readable."""
+"""The minimum width, in characters, at which the table's "remark" column is readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
 """The kinds of faults that are tried through the packet relay, each with a link to try it on."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
@@ -73,9 +73,10 @@ def examine(*, as_json: bool, port_offset: int) -> int:
 
 
 def show(findings: Sequence[Finding], counts: dict[State, int], reason: str) -> None:
-    """Print a row for each kind of fault, fitted to the terminal's width.
+    """Print a table with a row for each kind of fault, fitted to the terminal's width.
 
-    ``reason`` says why there is no kernel network. It is printed once below the table instead of in every row.
+    ``reason`` says why network faults cannot be injected through the kernel. It is printed once below the table instead
+    of in every row.
     """
     from rich.console import Console
     from rich.text import Text

@@ -125,7 +125,10 @@ def _recording_restart(run_dir: RunDir, plan: PreparedCluster) -> AbstractContex
 
 
 def _system_for(run_dir: RunDir, asked: str | None) -> str:
-    """Return the system that ``up`` starts. Raises Refused if the run directory holds another one."""
+    """Return the name of the system under test that ``up`` starts, such as dkv.
+
+    Raises Refused if the run directory already holds a cluster of a different system than ``asked``.
+    """
     if (known := run_dir.load()) is None:
         return asked or DKV
     if asked not in (None, known.system):
@@ -218,7 +221,10 @@ def _present(
 
 
 def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: bool) -> Iterator[tuple[str, str]]:
-    """Yield commands to try, each with a word for its task. All work as printed, without the exports."""
+    """Yield (label, command) pairs that suggest what the user can try on the new cluster.
+
+    Each command works as printed, even if the user has not run the suggested ``export`` lines.
+    """
     roster = plan.roster
     leader = survey.leader or survey.members[0]
     is_here = run_dir.path == rundir.find(None).path

@@ -1,6 +1,6 @@
-"""The root of ``dkv-harness``: its own options and help, and the list of its subcommands.
+"""The root command of ``dkv-harness``: its own options and help, and the list of its subcommands.
 
-Every command pays for what is imported here, so a subcommand imports its heavy modules only when it runs.
+Every import here slows the start of every subcommand, so a subcommand imports its heavy modules only when it runs.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def _wrong_usage() -> Iterator[None]:
 
 
 class Verbs(CommandsByTask):
-    """The group of all verbs. A command line that click refuses ends with the exit code ``VerbExit.USAGE``."""
+    """The click group of all subcommands. An invalid command line exits with the code ``VerbExit.USAGE``."""
 
     def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
         with _wrong_usage():

@@ -1,6 +1,6 @@
-"""The verbs that act on a running cluster's processes, members, links and disks.
+"""The subcommands that act on a running cluster's processes, members, links and disks.
 
-Most of them print the cluster's state afterwards.
+Most of them print the cluster's status afterwards.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from dkv_harness.survey import shards
 
 SEEDS = 2**31
 _NAMES = {FROM.metavar: "source", TO.metavar: "target", SIDES.metavar: "sides"}
-"""The names of those arguments that are not named after their metavars."""
+"""Maps an argument's metavar to its parameter name, where that name is not the metavar in lower case."""
 
 
 def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]) -> None:
@@ -68,7 +68,7 @@ class _TakesNegatives(click.Command):
 
 
 def _plain(definition: Definition) -> click.Command:
-    """Make the command of a definition that has no options."""
+    """Build the click command for a subcommand's ``Definition``. The subcommand takes arguments but no options."""
     parameters = _parameters(definition)
 
     def body(view: View, run_dir: RunDir, **given: str | tuple[str, ...]) -> None:
@@ -86,7 +86,11 @@ def _plain(definition: Definition) -> click.Command:
 
 
 def _parameters(definition: Definition) -> list[click.Argument]:
-    """Return click's arguments. Where there are several forms, they differ in how many ends of a link they name."""
+    """Return the click arguments for a subcommand's ``Definition``.
+
+    If the subcommand has several forms, they differ in how many of a link's two nodes they name. One variadic argument
+    then takes these nodes.
+    """
     shortest = definition.forms[0]
     if not definition.forms[1:]:
         return [click.Argument([_NAMES.get(it.metavar, it.metavar.lower())], metavar=it.metavar) for it in shortest]

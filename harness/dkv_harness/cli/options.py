@@ -23,7 +23,7 @@ port_offset_option = click.option(
 
 
 class Delay(click.types.FloatParamType):
-    """A round trip or a flush, in seconds."""
+    """The click type of a simulated network round-trip time or disk flush time. The value is in seconds."""
 
     name = "time"
 
@@ -35,7 +35,7 @@ class Delay(click.types.FloatParamType):
 
 
 class CpuLimit(click.types.FloatParamType):
-    """A share of one core."""
+    """The click type of a node's CPU limit, as a fraction of one core."""
 
     name = "share"
 
@@ -47,7 +47,7 @@ class CpuLimit(click.types.FloatParamType):
 
 
 class Tolerance(click.types.FloatParamType):
-    """A share by which a result may become worse."""
+    """The click type of the fraction by which a benchmark result may get worse, written as ``10%`` or ``0.1``."""
 
     name = "share"
 
@@ -91,11 +91,11 @@ _NODE_OPTIONS = (
     flush_option,
     cpu_option,
 )
-"""An option for each of ``cluster.configuration.spec.SWITCHES``."""
+"""The click options that configure dkv's nodes: one for each entry of ``cluster.configuration.spec.SWITCHES``."""
 
 
 def node_options(command: Command) -> Command:
-    """Give a command that starts dkv's nodes the options of those nodes."""
+    """A decorator that adds the options that configure dkv's nodes, such as ``--tls``, to a click command."""
     for option in reversed(_NODE_OPTIONS):
         command = option(command)
     return command

@@ -34,7 +34,10 @@ SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 f
 OF_ANY_SYSTEM = frozenset(
     {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
 )
-"""The verbs that work for any system. The others need dkv's fault ports, members or files."""
+"""The subcommands that work for any system under test.
+
+The others need features of dkv: its fault injection ports, its membership changes or its files.
+"""
 
 Body = Callable[..., None]
 
@@ -52,14 +55,18 @@ def _help(name: str, body: Body, example: str) -> str:
 
 
 def defined(name: str, cls: type[click.Command] = click.Command) -> Callable[[Body], click.Command]:
-    """Like ``verb``, for a verb whose help is in its definition. The function's docstring is added to that help."""
+    """Like the decorator ``verb``, for a subcommand whose help text comes from ``commands.BY_NAME``.
+
+    The docstring of the decorated function is added to that help text.
+    """
     return verb(name, commands.BY_NAME[name].example, cls)
 
 
 def verb(name: str, example: str = "", cls: type[click.Command] = click.Command) -> Callable[[Body], click.Command]:
-    """Make a function into the verb ``name``. ``example`` has the arguments of the example in its help.
+    """Return a decorator that turns a function into the subcommand ``name``.
 
-    The function gets ``view`` and ``run_dir`` before its own arguments, and may raise HarnessError.
+    ``example`` has the arguments for the example in the subcommand's help. The function receives ``view`` and
+    ``run_dir`` before its own arguments, and may raise HarnessError.
     """
 
     def decorate(body: Body) -> click.Command:
@@ -85,7 +92,10 @@ def verb(name: str, example: str = "", cls: type[click.Command] = click.Command)
 
 
 def _system_in(run_dir: RunDir) -> str:
-    """Return the name of the directory's system. If that cannot be read, assume dkv and let the verb fail later."""
+    """Return the name of the system under test that the run directory holds.
+
+    If the directory cannot be read, return dkv. The subcommand then reports the error later.
+    """
     with suppress(Refused):
         if (roster := run_dir.load()) is not None:
             return roster.system
@@ -104,5 +114,5 @@ def adapted_cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedClu
 
 
 def cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> Cluster:
-    """Return the run directory's cluster, of whichever system."""
+    """Return the cluster of the run directory, whether it runs dkv or another system."""
     return adapted_cluster_in(run_dir, say) or Cluster(run_dir, random.Random(), say)

@@ -1,4 +1,4 @@
-"""The verbs that show a cluster and change nothing: ``status``, ``top``, ``ui`` and ``logs``."""
+"""The read-only subcommands that show a cluster: ``status``, ``top``, ``ui`` and ``logs``."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The record of what was done to a cluster: one JSON line for each ``Act``, in the run directory.
+"""The log of the actions performed on a cluster: one JSON line for each ``Act``, in the run directory.
 
-Every process that acts on the cluster appends to it. So a load test knows which faults were its own and which were made
-by hand, however short they were. Times are those of the acting process's ``shared_clock``.
+Every process that acts on the cluster appends to this log. A load test can therefore tell its own faults from those
+that a user injected by hand, however short they were. The times come from the ``shared_clock`` of the process that
+performed the action.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ UP = "up"
 
 
 class Act(msgspec.Struct, frozen=True):
-    """One basic act on ``nodes``, such as ``kill`` or ``start``. It took effect between ``began_s`` and ``done_s``.
+    """One basic action on ``nodes``, such as ``kill`` or ``start``. It took effect between ``began_s`` and ``done_s``.
 
-    It is a step of ``command``, such as ``roll all``, which the process ``pid`` was given at ``given_s``. ``typed`` is
-    the command's name if a user gave it, and ``links`` are the links that it has broken.
+    The action is a step of ``command``, such as ``roll all``. The process ``pid`` received that command at ``given_s``.
+    ``typed`` is the command's name if a user entered it. ``links`` are the links that the action has cut or degraded.
     """
 
     verb: str
@@ -39,17 +40,26 @@ class Act(msgspec.Struct, frozen=True):
     typed: str = ""
     links: tuple[Link, ...] = ()
     origin_s: float | None = None
-    """That of the clock which gave ``began_s`` and ``done_s``. Versions before 0.15 did not record it."""
+    """The origin of the clock that measured ``began_s`` and ``done_s``: its time when the monotonic clock was 0.
+
+    It is None for actions that were recorded by versions before 0.15.
+    """
 
     def on_clock(self, origin_s: float) -> Act:
-        """Return this act with the times of another clock, of the same machine and boot."""
+        """Return a copy of this action with its times converted to the clock whose origin is ``origin_s``.
+
+        Both clocks must be on the same machine, with no reboot in between.
+        """
         shift_s = 0 if self.origin_s is None else origin_s - self.origin_s
         began_s, done_s = self.began_s + shift_s, self.done_s + shift_s
         return msgspec.structs.replace(self, began_s=began_s, done_s=done_s, origin_s=origin_s)
 
 
 def append(run_dir: RunDir, act: Act) -> None:
-    """Add an act to the record. A full disk is no error, since it must not keep a node from being stopped."""
+    """Append an action to the run directory's action log.
+
+    Write errors are ignored, because a full disk must not prevent a node from being stopped.
+    """
     with suppress(OSError), run_dir.acts.open("ab", buffering=0) as file:
         file.write(msgspec.json.encode(act) + b"\n")
 

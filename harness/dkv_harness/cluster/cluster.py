@@ -47,11 +47,14 @@ from dkv_harness.survey.wording import with_verb
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""
 POLL_S = 0.05
-"""The least pause between two surveys of a wait."""
+"""The minimum interval between two polls of the cluster's status while waiting for a condition."""
 POLL_PER_NODE_S = 0.01
-"""The least pause for each node of the cluster, so that surveys leave the nodes their time."""
+"""The minimum interval between status polls, per node of the cluster, so that polling does not slow the nodes."""
 STARTING_SURVEY_S = 0.5
-"""The pause between two surveys while a node starts. Surveys at POLL_S would cost a quarter as much as the start."""
+"""The interval between polls of the whole cluster's status while a node is starting.
+
+Polling at the interval ``POLL_S`` would cost a quarter as much as the node's start itself.
+"""
 READY_S = 60.0
 """The timeout for a started node to be ready, counted from the last progress of its catch-up.
 
@@ -78,7 +81,7 @@ class Cluster:
         self._election_s = election_s
         self.operator = Operator(run_dir)
         self.places: Places = lambda _: HERE
-        """Says where a node that is added runs, by its number."""
+        """A function that takes the number of a newly added node, and returns the ``Place`` (host) where it runs."""
         self.cancelled = threading.Event()
         """Set by another thread to make ``wait`` give up."""
 
@@ -100,10 +103,10 @@ class Cluster:
         return observe.survey(self.run_dir, detailed=detailed, kept=kept)
 
     def survey_for(self, *selectors: str) -> Survey:
-        """Return a survey by which these selectors can be resolved.
+        """Return a status of the cluster from which these node selectors, such as ``leader``, can be resolved.
 
-        If a selector depends on a leader and an election is under way, wait for its end. The survey may still have no
-        leader, if there is no quorum or the election takes too long.
+        If a selector depends on a leader and an election is under way, wait for the election to end. The status may
+        still show no leader, if there is no quorum or the election takes too long.
         """
         deadline = AwakeDeadline(self._election_s)
         survey = self.survey()
@@ -139,7 +142,7 @@ class Cluster:
         return [survey.member(name) for name in names]
 
     def choose_one(self, term: str, survey: Survey, *, avoids_leader: bool = False) -> Member:
-        """Return the node of this name, or one answering voter with this role. Raises Refused."""
+        """Return the node named ``term``, or one responding voter that has the role ``term``. Raises Refused."""
         if term not in (*survey.names, *ROLES) and not groups_named(term):
             raise Refused(f"no node is called {term}: there are {', '.join(survey.names)}")
         voters = survey.statuses.keys() & survey.voters
@@ -156,7 +159,10 @@ class Cluster:
         survey: Survey,
         preferred: Sequence[Collection[str]] = (),
     ) -> list[list[str]]:
-        """Like ``choose``, but return the names for each of several selectors. No role is given a node twice."""
+        """Like ``choose``, but take several selectors, and return a list of node names for each of them.
+
+        A selector that names a role, such as ``any``, does not pick a node that is already chosen.
+        """
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
         removed = self._removed(survey, candidates) if any(draws(each, survey.names) for each in selectors) else []
@@ -164,14 +170,18 @@ class Cluster:
         return select_together(selectors, survey.names, leader, self.rng, candidates, leaders, preferred, removed)
 
     def _removed(self, survey: Survey, candidates: Collection[str]) -> list[str]:
-        """Return the removed nodes. After a survey of the processes alone, the nodes are asked only if that matters."""
+        """Return the names of the nodes that were removed from the cluster.
+
+        If ``survey`` has only process states, the nodes are queried for their status, but only if one of ``candidates``
+        is not running.
+        """
         may_choose_stopped = any(member.pid is None and member.name in candidates for member in survey.members)
         if may_choose_stopped and not survey.statuses:
             survey = self.survey()
         return removed_nodes.among(self.run_dir, survey)
 
     def kill(self, selector: str, number: int) -> list[str]:
-        """Send signal ``number`` to the selected nodes. A random role prefers one that is not paused."""
+        """Send the signal ``number`` to the selected nodes. A selector that picks at random prefers unpaused nodes."""
         chosen = self._choose_living(selector, lambda member: member.pid is not None)
         self.operator.signal(_names(chosen), number)
         name = signal.Signals(number).name
@@ -223,7 +233,10 @@ class Cluster:
         return [sentence for name in order for sentence in self.restart(name)]
 
     def flood(self, *words: str) -> list[str]:
-        """Begin a flood such as ``batches 256`` at the leader, or at the first node if there is none."""
+        """Start a flood (background load of costly requests) against the leader, or the first node if there is none.
+
+        ``words`` are the kind of request and the number in flight, such as ``batches 256``.
+        """
         kind, in_flight = flood.parse(" ".join(words))
         survey = self.survey_for("leader")
         self.operator.flood(kind, in_flight, (survey.leader or survey.members[0]).rest)
@@ -239,9 +252,10 @@ class Cluster:
         return dropped + started
 
     def dropping_removed(self, wait: Callable[[Collection[str]], Result]) -> tuple[Result, list[str]]:
-        """Call ``wait``. If a node exits because it is no longer a member, drop it from the roster and call it again.
+        """Call ``wait``, and call it again each time that a node exits because it is no longer a member.
 
-        ``wait`` is given the nodes dropped so far. Return its result, and a sentence for each of them.
+        Such a node is dropped from the roster (the testbed's list of nodes). ``wait`` receives the names of the nodes
+        dropped so far. Return the result of ``wait``, and a message for each dropped node.
         """
         gone: list[str] = []
         while True:
@@ -300,9 +314,9 @@ class Cluster:
         what: str,
         watched: Iterable[str] = (),
     ) -> Survey:
-        """Survey the cluster until ``condition`` holds, and return that survey.
+        """Poll the cluster's status until ``condition`` holds for it, and return that status.
 
-        Raises NodeDied if a node in ``watched`` ends first, and Undecided on timeout. ``what`` describes the condition
+        Raises NodeDied if a node in ``watched`` exits first, and Undecided on timeout. ``what`` describes the condition
         in the timeout's message.
         """
         return self.wait_until(condition, CatchUpDeadline(timeout_s, is_fixed=True), what, watched)
@@ -310,7 +324,7 @@ class Cluster:
     def wait_until(
         self, condition: Callable[[Survey], bool], deadline: CatchUpDeadline, what: str, watched: Iterable[str] = ()
     ) -> Survey:
-        """Like ``wait``, but with a deadline that the progress of catch-ups may extend."""
+        """Like ``wait``, but the deadline may be extended while nodes are making progress in catching up."""
         names = list(watched)
         with closing(KeptConnections()) as kept:
             while True:
@@ -325,13 +339,16 @@ class Cluster:
                     raise Undecided(f"the test ended while it waited for {what}")
 
     def follow_progress(self, deadline: CatchUpDeadline, survey: Survey, what: str) -> None:
-        """Pass the survey to the deadline, and show how far the nodes have caught up."""
+        """Update ``deadline`` with the cluster's latest status, and show the user how far the nodes have caught up."""
         deadline.observe(survey)
         if deadline.progress:
             self.say(f"waiting for {what} ({deadline.progress})")
 
     def _advice(self) -> str:
-        """Say what to do after a wait has timed out. A node behind a cut never becomes ready, so cuts are named."""
+        """Return the advice for the user after a wait has timed out.
+
+        If links are cut, the advice names them, because a node that is cut off never becomes ready.
+        """
         with suppress(HarnessError):
             if cuts := self.operator.links.current().cuts:
                 return f"Links are {Broken(cuts).sentences()[0]}; `dkv-harness heal` restores them"
@@ -345,11 +362,18 @@ class Cluster:
                 raise NodeDied(member.name, member.exit_code, log or self.run_dir.why_silent(member.name))
 
     def _survey_for_idle(self, selector: str) -> Survey:
-        """Return a survey for choosing among paused or stopped nodes. Only ``leader`` makes it ask the nodes."""
+        """Return the cluster's status for resolving a selector among paused or stopped nodes.
+
+        The nodes are queried only if the selector contains ``leader``. Otherwise the process states suffice.
+        """
         return self.survey() if "leader" in selector else observe.processes(self.run_dir)
 
     def _survey_for_signal(self, selector: str) -> Survey:
-        """Like ``survey_for``, but a timed command asks no node unless it needs the leader: one may answer late."""
+        """Return the cluster's status for choosing the nodes to signal, as ``survey_for`` does.
+
+        For a command that is scheduled for a fixed time, the nodes are queried only if the selector depends on the
+        leader, because a slow reply would delay the signal.
+        """
         command = current_command.get()
         if command and command.due_s and not asks_who_leads(selector, ()) and not groups_named(selector):
             return observe.processes(self.run_dir)
@@ -373,7 +397,10 @@ def _all_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -
 
 
 def _soon_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -> bool:
-    """Whether these nodes become ready within STARTING_SURVEY_S. The nodes that serve meanwhile are not asked."""
+    """Wait up to STARTING_SURVEY_S for the named nodes to be ready, and return whether they are.
+
+    The other nodes, which are serving requests meanwhile, are not queried.
+    """
     until_s = time.monotonic() + STARTING_SURVEY_S
     while not _all_ready(survey, names, credentials):
         if time.monotonic() > until_s:

@@ -1,10 +1,10 @@
 """Finds crashes: nodes that exited by themselves, and log lines that a healthy node never writes.
 
-The functions do no I/O: they take the supervisor's and the nodes' logs, and return sentences for the report. A *life*
-is one process of a node, from start to exit. A node is *armed* when it gets a fault that may make it exit, such as a
-kill at a crash point or a failing disk. The exit that this fault causes in that life is not a crash, but a failed
-assertion always is. A node that cannot repair damaged files is armed in all lives from the damage until its
-replacement.
+The functions do no I/O: they take the supervisor's and the nodes' logs, and return messages for the report. A ``Life``
+is one incarnation of a node's process, from start to exit. A node is *armed* when it gets a fault that may make it
+exit, such as a kill at a crash point or a failing disk. An exit that this fault causes in that incarnation does not
+count as a crash. A failed assertion always counts. A node that cannot repair damaged files stays armed in all
+incarnations, from the damage until the node is replaced.
 """
 
 from __future__ import annotations
@@ -26,13 +26,22 @@ after SIGTERM.
 """
 ASSERTION = "AssertionError"
 CONNECTION_ERROR = '"connection_errors":'
-"""Marks the line that dkv logs when ``dkv_connection_errors_total`` rises. Unlike the metric, it outlives a kill."""
+"""The text that identifies the log line which dkv writes when ``dkv_connection_errors_total`` increases.
+
+The log is used because the metric is lost when the node is killed.
+"""
 DAMAGE = "damage"
 REPLACED = "replaced"
 DISK_ERRORS = "disk errors"
-"""A cause for ``Armed``: a failed or full disk, in a system whose reaction is unknown. Any exit is then accepted."""
+"""A reason why a node may exit (``Armed.by``): its disk failed or is full.
+
+It is used for a system whose reaction to disk errors is unknown, so any exit code is accepted.
+"""
 LEAVING = "leaving"
-"""A cause for ``Armed``: the node was asked to leave or is being removed. It may exit with code 0 from then on."""
+"""A reason why a node may exit (``Armed.by``): it was asked to leave the cluster, or is being removed.
+
+From then on, an exit with code 0 is not a crash.
+"""
 NO_ROOM = b"dkv: no room on the disk"
 
 Sign = Callable[[str], str | None]
@@ -77,10 +86,10 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """Records that a node may exit by itself, from the time when its log had ``at`` bytes.
+    """Records that a node is allowed to exit by itself, because a fault or a removal may cause that.
 
-    ``by`` is the cause: "points" (a crash point), "disk" (I/O errors), "full" (a full disk), DISK_ERRORS, LEAVING or
-    DAMAGE. REPLACED cancels DAMAGE.
+    It applies from the moment at which the node's log was ``at`` bytes long. ``by`` is the cause: "points" (a crash
+    point), "disk" (I/O errors), "full" (a full disk), DISK_ERRORS, LEAVING or DAMAGE. REPLACED cancels DAMAGE.
     """
 
     node: str
@@ -89,7 +98,7 @@ class Armed:
 
 
 def lives(supervisor_log: str) -> list[Life]:
-    """Return the finished lives in the supervisor's log, in the order in which they ended."""
+    """Return a ``Life`` for each node process that has exited according to the supervisor's log, in order of exit."""
     found = []
     for line in supervisor_log.splitlines():
         event = _document(line)
@@ -110,19 +119,25 @@ class Crash(NamedTuple):
 
 
 def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
-    """Return the crashes after ``from_s`` in a cluster whose nodes are not armed. Their own logs are not read."""
+    """Return the node crashes after the time ``from_s``, using only the supervisor's log.
+
+    It assumes that no fault was injected that allows a node to exit by itself.
+    """
     ended = [life for life in lives(supervisor_log) if life.ended_s >= from_s]
     return [Crash(life.node, life.ended_s, how, life.end) for life in ended if (how := _ending(life, set(), exits))]
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
-    """Return the finished lives ``over``, plus for each node an open life that covers its log after its last exit."""
+    """Return the finished node incarnations ``over``, plus one unfinished ``Life`` for each node in ``nodes``.
+
+    The unfinished incarnation covers the part of the node's log that follows its last exit.
+    """
     ends = {life.node: life.end or 0 for life in over}
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
 def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits: Exits = DKV_EXITS) -> Iterator[str]:
-    """Yield what went wrong in this life: an unexpected exit, and the first bad line of its log."""
+    """Yield a message for each problem of one incarnation of a node: an unexpected exit, and its first bad log line."""
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)
@@ -143,7 +158,7 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
 
 
 def is_damaged(life: Life, armed: Iterable[Armed]) -> bool:
-    """Whether this life began on damaged files, which may make the node exit."""
+    """Whether this incarnation of the node started on files that the testbed had damaged, which may make it exit."""
     causes = [
         arm.by for arm in armed if arm.node == life.node and arm.by in (DAMAGE, REPLACED) and arm.at <= life.start
     ]
@@ -167,9 +182,9 @@ def _ending(life: Life, by: set[str], exits: Exits) -> str | None:
 
 
 def dkv_sign(line: str) -> str | None:
-    """Return the problem that a line of dkv's log shows, or None.
+    """Return the problem that a line of dkv's log shows, or None if the line is normal.
 
-    Only tracebacks, critical lines and the last message of a broken node count.
+    Only tracebacks, lines of level critical, and the last message of a failing node count as problems.
     """
     fields = _document(line)
     if fields is None:

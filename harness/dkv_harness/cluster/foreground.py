@@ -45,7 +45,7 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
 
 
 def _fault_changes(before: Broken, after: Broken) -> list[str]:
-    """Describe the present faults of links, disks and processors, if they have changed."""
+    """Return messages that describe the active link, disk and CPU faults, or an empty list if nothing has changed."""
     return [] if before == after else after.sentences() or [before.ended]
 
 

@@ -1,9 +1,11 @@
-"""``Operator`` carries out the basic acts on a cluster's nodes, and records each with its nodes and times.
+"""``Operator`` performs the basic actions on a cluster's nodes, and logs each action with its nodes and times.
 
-It takes names, and knows nothing of the system that runs. Choosing nodes by role, and waiting until they serve again,
-is up to its callers: ``commands`` for the command line and lists of events, and the kinds of ``dkv_harness.faults``.
-Links and disks are broken through the nodes' fault ports, unless the process that started the nodes has given its
-operator the kernel's network or FUSE disks, which work for any system.
+It takes node names, and does not depend on the system under test. Its callers choose nodes by role, and wait until they
+serve again. These callers are ``commands``, for the command line and for scheduled events, and the faults in
+``dkv_harness.faults``.
+
+By default, link and disk faults are injected through dkv's fault injection ports. The process that started the nodes
+may instead give its operator the kernel's network or FUSE disks, which work for any system.
 """
 
 from __future__ import annotations
@@ -40,18 +42,22 @@ STILL_S = 2.0
 POLL_S = 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
 LOCK_S = 60.0
-"""How long a change of faults waits for those of other commands. Each takes a second for a node that is silent."""
+"""How long a command waits for the lock that serializes changes of faults.
+
+Each other command may hold the lock for a second if a node does not answer.
+"""
 ON_LINKS = (Ability.CUT, Ability.SHAPE)
 ON_CLOCKS = (Ability.CLOCK, Ability.WALL_CLOCK)
 DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
-"""The name of the act that gives a disk each of its faults."""
+"""Maps each disk fault setting to the name under which the log of actions records it."""
 
 
 @dataclass(slots=True)
 class Command:
-    """A command such as ``roll all``, and the acts that were done for it so far.
+    """A command such as ``roll all``, and the basic actions (``Act``) that were performed for it so far.
 
-    No act begins before ``due_s``. A command that is given a little early has its nodes chosen by then, and is on time.
+    No action begins before ``due_s``. A scheduled command can therefore be issued a little early, so that it has chosen
+    its nodes by ``due_s`` and acts on time.
     """
 
     text: str
@@ -61,18 +67,22 @@ class Command:
 
 
 current_command: ContextVar[Command | None] = ContextVar("current_command", default=None)
-"""The command that this thread is carrying out. Without one, each act is a command of its own."""
+"""The command that this thread is executing. If it is None, each action is logged as a separate command."""
 
 
 class LinkInjector(Protocol):
-    """The means by which links are broken. ``name`` and ``passes`` are as in ``interfaces.Network``."""
+    """The interface of a mechanism that injects link faults. ``name`` and ``passes`` are as in
+    ``interfaces.Network``.
+    """
 
     name: str
 
     def current(self) -> Broken: ...
 
     def set_links(self, wanted: Broken) -> list[str]:
-        """Give the links exactly these cuts and shapes. Return a warning for each node that was not reached."""
+        """Replace all link faults (cuts, delays and so on) with ``wanted``. Return a warning for each
+        unreachable node.
+        """
         ...
 
     def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]: ...
@@ -89,7 +99,10 @@ class DiskInjector(Protocol):
 
 
 class Operator:
-    """Acts on the cluster of a run directory. Each method blocks until its act is done, and may raise HarnessError."""
+    """Performs actions, such as kills and fault injections, on the cluster of a run directory.
+
+    Each method blocks until its action is done, and may raise HarnessError.
+    """
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
@@ -97,10 +110,10 @@ class Operator:
         self.links: LinkInjector = self.ports
         self.disks: Mapping[str, DiskInjector] = {}
         self.floods: list[Flood] = []
-        """The floods that this operator has begun, also those that have ended."""
+        """All floods (background load generators) that this operator has started, including those that have ended."""
 
     def can(self, needs: Ability | None) -> bool:
-        """Whether this operator has the means for a command that needs this."""
+        """Whether this operator can inject the kind of fault that a command requires, as given by ``needs``."""
         if needs in ON_LINKS:
             return self.links is not self.ports or self.ports.exist()
         if needs in ON_CLOCKS:
@@ -109,7 +122,10 @@ class Operator:
 
     @contextmanager
     def acting(self, verb: str, names: Iterable[str] = (), links: Iterable[Link] = ()) -> Iterator[list[str]]:
-        """Record the block as an act, unless it raises. It yields the list of nodes, to which the block may add."""
+        """Record the ``with`` block as one action in the cluster's action log, unless the block raises.
+
+        It yields the list of the affected nodes, to which the block may add.
+        """
         nodes = list(names)
         given = current_command.get()
         command = given or Command(f"{verb} {','.join(nodes)}".strip())
@@ -127,9 +143,10 @@ class Operator:
 
     @contextmanager
     def changing_faults(self) -> Iterator[None]:
-        """Keep other commands from changing faults, so that this one can read, change and write them. Not reentrant.
+        """Hold a lock that keeps other commands from changing faults, for a read-modify-write. Not reentrant.
 
-        The lock is on the record of acts. It is polled, because under Locust a blocking call would stop its holder too.
+        The lock is a file lock on the action log. It is polled, because under Locust a blocking call would also stop
+        the greenlet that holds the lock.
         """
         deadline = AwakeDeadline(LOCK_S)
         with self._run_dir.acts.open("ab") as file:
@@ -146,7 +163,9 @@ class Operator:
             ask(self._run_dir, "signal", ANSWER_S + GRACE_S, names=list(names), signal=int(number), wait=wait)
 
     def pause(self, names: Sequence[str]) -> None:
-        """Send SIGSTOP, and wait until the nodes are paused. One in the middle of an fsync takes a little longer."""
+        """Send SIGSTOP, and wait until the nodes are paused. A node that is in an fsync takes a little longer
+        to pause.
+        """
         self.signal(names, signal.SIGSTOP)
         deadline = AwakeDeadline(STILL_S)
         while self._in_state(State.RUNNING).intersection(names) and not deadline.is_over:
@@ -158,7 +177,10 @@ class Operator:
             return list(ask(self._run_dir, "stop", GRACE_S + ANSWER_S, names=list(names), grace_s=GRACE_S)["killed"])
 
     def start(self, names: Sequence[str]) -> None:
-        """Start those of these nodes that do not run. It waits for an old process to end, but not for the new one."""
+        """Start each named node that is not running, without waiting until it is ready.
+
+        If a node's previous process is still exiting, wait for that first.
+        """
         with self.acting("start", names):
             ask(self._run_dir, "start", GRACE_S + ANSWER_S, names=list(names))
 
@@ -168,17 +190,18 @@ class Operator:
             ask(self._run_dir, "throttle", names=list(names), share=share)
 
     def set_links(self, verb: str, names: Iterable[str], wanted: Broken, hit: Iterable[Link] = ()) -> list[str]:
-        """Give the links exactly the cuts and shapes of ``wanted``. Return warnings.
+        """Replace all link faults (cuts, delays and so on) with ``wanted``. Return warnings for the user.
 
-        It is recorded as ``verb`` of these nodes, which has broken the links in ``hit``.
+        The action log records this as the action ``verb`` on the nodes ``names``, affecting the links in ``hit``.
         """
         with self.acting(verb, names, hit):
             return self.links.set_links(wanted)
 
     def set_disks(self, names: Sequence[str], faults: Mapping[str, Any], *, by_hook: bool = False) -> list[str]:
-        """Give these nodes' disks exactly these faults, written in the fault port's format. Return warnings.
+        """Replace the disk faults of these nodes with ``faults``. Return warnings for the user.
 
-        The FUSE disks take them if there are any, unless ``by_hook``.
+        ``faults`` has the format of a request to dkv's fault injection port. If the nodes have FUSE disks and
+        ``by_hook`` is false, the faults are injected there. Otherwise they are sent to that port.
         """
         with self.acting(next((verb for key, verb in DISK_VERBS.items() if faults.get(key)), "heal"), names):
             if by_hook or not self.disks:
@@ -219,7 +242,10 @@ class Operator:
             return dict(zip(names, losses, strict=True))
 
     def flood(self, kind: str, in_flight: int, first: str) -> None:
-        """Begin a flood at the address ``first``, beside any others. It lasts until ``heal`` or this process's end."""
+        """Start a flood (background load of costly requests) at the address ``first``, in addition to any others.
+
+        The flood lasts until ``heal``, or until this process exits.
+        """
         flood = Flood(self._run_dir, kind, in_flight, first)
         with self.acting("flood"):
             flood.begin()
@@ -247,7 +273,9 @@ class Operator:
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
-        """After the block, give the nodes exactly the faults that they have now. No node is started or stopped."""
+        """A context manager that, on exit, restores the faults that were active on entry. No node is started or
+        stopped.
+        """
         paused = self._in_state(State.PAUSED)
         shares = self.throttled()
         restore_ports = self.ports.save()
@@ -300,6 +328,10 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def slow_cpu_shares(nodes: Iterable[dict[str, Any]]) -> dict[str, float]:
-    """Return the shares that ``slow-cpu`` has set, from the supervisor's records. ``cpu_share`` counts a limit too."""
+    """Return, for each node that ``slow-cpu`` throttles, the fraction of the time for which it may run.
+
+    ``nodes`` are the supervisor's records. Their field ``cpu_share`` differs in that it also reflects a permanent CPU
+    limit.
+    """
     shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in nodes}
     return {name: share for name, share in shares.items() if share < 1}

@@ -1,13 +1,14 @@
 """Resolves a *selector*, such as ``leader``, ``minority`` or ``n1,n2``, into the names of nodes. It does no I/O.
 
-A name must be a member's. A role is filled from ``candidates``, the members that the subcommand can act on, so that
-``kill any`` never picks a dead node. The sizes of ``minority`` and ``majority`` are counted over all members, as a
-quorum is.
+A selector is a list of terms, each a member's name or a role. The nodes for a role are taken from ``candidates``, the
+members that the subcommand can act on, so that ``kill any`` never picks a dead node. The sizes of ``minority`` and
+``majority`` are computed from all members, as a quorum is.
 
-All selectors of one command are resolved together. A role that is drawn at random gets nodes that no other term has,
-so ``follower,follower`` is two nodes. Names, leaders and ``all`` leave no choice, and may overlap.
+All selectors of one command are resolved together. A role that picks at random gets nodes that no other term has
+selected, so ``follower,follower`` is two nodes. Names, leaders and ``all`` involve no choice, and may overlap.
 
-``preferred`` has sets of nodes, the best first. A random role takes other candidates only if those run out.
+``preferred`` lists sets of nodes, the most preferred first. A role that picks at random takes other candidates only if
+these sets run out.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _BY_LEADER = ("leader", "follower")
 
 
 class NoCandidate(Refused):
-    """No node can fill a role. A caller that knows why can say so."""
+    """Raised if no node is eligible for a selector's role. A caller may catch it to give a more specific reason."""
 
 
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
@@ -40,12 +41,15 @@ def asks_for_all(selector: str) -> bool:
 
 
 def rolling_order(selector: str, names: Sequence[str], leader: str | None) -> list[str]:
-    """Return the order in which ``roll`` restarts the selected nodes: for ``all`` the leader last, as in an upgrade."""
+    """Return the order in which ``roll`` restarts the selected nodes.
+
+    If the selector is ``all``, the leader comes last, as in a rolling upgrade.
+    """
     return sorted(names, key=lambda name: asks_for_all(selector) and name == leader)
 
 
 def groups_named(selector: str) -> list[int]:
-    """Return the groups whose leaders the selector asks for, as ``leader:3`` does."""
+    """Return the numbers of the Raft groups whose leaders the selector names, such as 3 for ``leader:3``."""
     return [int(match[1]) for term in _terms(selector) if (match := re.fullmatch(r"leader:([0-9]{1,9})", term))]
 
 
@@ -76,10 +80,12 @@ def select_together(
     preferred: Sequence[Collection[str]] = (),
     removed: Collection[str] = (),
 ) -> list[list[str]]:
-    """Return the nodes of each selector, a comma-separated list of names and roles, in the members' order.
+    """Resolve several selectors together. Return the names of the nodes for each, in the order of ``members``.
 
-    A random role neither selects nor counts the ``removed`` nodes. ``all`` has them, so that a start drops their rows.
-    Raises UsageError for an unknown name, and Refused if too few nodes have a role at the moment.
+    A selector is a comma-separated list of node names and roles. A role that picks at random neither selects nor counts
+    the nodes in ``removed``, which are no longer members. ``all`` includes them, so that starting them drops them from
+    the testbed's list of nodes. Raises UsageError for an unknown name, and Refused if too few nodes currently have a
+    role.
     """
     able = members if candidates is None else candidates
     terms = [(place, term) for place, selector in enumerate(selectors) for term in _terms(selector)]
@@ -109,14 +115,17 @@ def _terms(selector: str) -> list[str]:
 
 
 def _freedom(term: str, members: Sequence[str]) -> int:
-    """Rank a term. Those with the least choice go first, so that no draw takes a node that a later term needs."""
+    """Return the sort key that decides in which order the terms of a selector are resolved.
+
+    Terms with fewer eligible nodes go first, so that a random pick never takes a node that a later term needs.
+    """
     if term in members:
         return 0
     return {"follower": 1, "any": 2, "minority": 2, "majority": 2, "all": 3}.get(term, 0)
 
 
 def _pool(role: str, members: Sequence[str], free: Sequence[str], leader: str | None) -> tuple[list[str], int]:
-    """Return the nodes that may fill a role, and how many it takes."""
+    """Return the nodes that are eligible for a selector's role, such as ``follower``, and how many the role selects."""
     if role not in ROLES:
         roles = _listed((*ROLES, "leader:GROUP"))
         raise UsageError(

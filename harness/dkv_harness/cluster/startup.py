@@ -1,4 +1,4 @@
-"""Starts a new or stopped cluster and waits until it serves: for a write, for all voters, and for steady health.
+"""Starts a new or stopped cluster, and waits until it accepts a write, all nodes vote, and its health is stable.
 
 The steps are ``prepare``, ``launch`` and ``wait_serving``. ``give_up`` and ``end`` stop a cluster.
 """
@@ -38,18 +38,18 @@ from dkv_harness.survey.wording import causes
 
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_PER_PROCESSOR = 15
-"""The most nodes that ``up`` starts for each processor without ``--force``.
+"""The maximum number of nodes per CPU that ``up`` starts without ``--force``.
 
-A node needs a second of CPU time to start, and at rest 2 % of a processor. So most of the machine is left for load.
+A node needs a second of CPU time to start, and 2 % of a CPU when idle. So most of the machine is left for load.
 """
 NODE_BYTES = 100 << 20
 """The memory that is budgeted for a node: about 71 MiB at rest, and room for some data."""
 SERVE_S = 60.0
 """The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
 VOTERS_S = 30.0
-"""The least timeout, after the first write, for all nodes to become voters."""
+"""The minimum timeout for all nodes to become voters, counted from the first write."""
 VOTER_S = 3.0
-"""With many nodes, that timeout is this long for each node."""
+"""The time per node that all nodes get to become voters, if the total exceeds the minimum ``VOTERS_S``."""
 WRITE_S = 2.0
 """The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
 ATTEMPT_PAUSE_S = 0.02
@@ -57,7 +57,7 @@ ATTEMPT_PAUSE_S = 0.02
 REFUSED_S = 3.0
 """How long a node must keep refusing the first write with a non-retryable error before the start fails.
 
-The wait lets a leader with a full disk hand over to a node that has room.
+The wait lets a leader with a full disk hand over to a node that has free space.
 """
 NO_SPACE = "NO_SPACE"
 """The error code for a full disk. Nodes report it as retryable, but here it is not, because waiting frees no space."""
@@ -92,7 +92,7 @@ class Serving:
     """The time until all nodes were voters, or None if that timed out."""
     survey: Survey
     settled_s: float | None = None
-    """The time until the Raft groups had settled (nothing was left to move), or None if they did not."""
+    """The time until the Raft groups had no slots, replicas or leaders left to move, or None if that did not happen."""
 
 
 def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roster.HERE) -> PreparedCluster:
@@ -155,7 +155,7 @@ def check_room(count: int) -> None:
 
 
 def room(processors: int, free_bytes: int) -> int:
-    """Return how many nodes such a machine can hold. The result is at least 1."""
+    """Return how many nodes a machine with this many CPUs and this much free memory can run, but at least 1."""
     return max(1, min(processors * NODES_PER_PROCESSOR, free_bytes // NODE_BYTES))
 
 
@@ -239,9 +239,11 @@ def launch(
 
 
 def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: float) -> Serving:
-    """Wait for the first write, then until all nodes are voters, the groups have settled and the cluster is steady.
+    """Wait until a starting cluster is fully in service, and return how long each stage took.
 
-    ``began`` is ``time.time()`` at the start of the command. Raises NodeDied as soon as any node ends.
+    The stages are: the first write succeeds, all nodes are voters, the Raft groups have nothing left to move, and no
+    election or reconnection is under way. ``began`` is ``time.time()`` at the start of the command. Raises NodeDied as
+    soon as any node exits.
     """
     wait_supervisor(cluster.run_dir, supervisor, AwakeDeadline(SERVE_S))
     cluster.say("waiting for the first write")
@@ -292,7 +294,10 @@ def _with_supervisor_log(run_dir: RunDir, what: str) -> str:
 
 
 def _answers(run_dir: RunDir, pid: int) -> bool:
-    """Whether the supervisor with this pid answers, and not that of a concurrent ``up`` which got the lock first."""
+    """Whether the supervisor that answers in the run directory is the process ``pid``.
+
+    A different supervisor answers if a concurrent ``up`` got the directory's lock first.
+    """
     try:
         return bool(ask(run_dir, "state")["pid"] == pid)
     except Refused:
@@ -329,7 +334,10 @@ def _first_write(cluster: Cluster, deadline: CatchUpDeadline) -> str:
 
 
 def _raise_if_majority_damaged(cluster: Cluster) -> None:
-    """Raise Refused if no healthy majority is left. Damaged nodes wait for one, so no write would ever succeed."""
+    """Raise Refused if so many nodes have damaged files that no healthy majority is left.
+
+    Damaged nodes wait for a healthy majority, so no write would ever succeed.
+    """
     run_dir = cluster.run_dir
     known = cluster.run_dir.load()
     if known is None or not any(damage_log.read(run_dir.out(name)).is_pending for name in known.names):
@@ -387,7 +395,7 @@ def _location(reply: Reply) -> str:
 
 
 def give_up(supervisor: subprocess.Popen[bytes], grace_s: float) -> None:
-    """Stop all nodes and this command's own supervisor. Returns when it has ended."""
+    """Stop the supervisor that this command has started, and all its nodes. Return once the supervisor has exited."""
     supervisor.terminate()  # The supervisor stops its nodes, with its own grace period.
     try:
         supervisor.wait(timeout=grace_s + STOP_SLACK_S)

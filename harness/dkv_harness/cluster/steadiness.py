@@ -1,6 +1,6 @@
-"""The last wait of a cluster's start: until no election, transfer or reconnection is under way or about to begin.
+"""The last step of starting a cluster: waits until no election, transfer or reconnection is running or imminent.
 
-Without it, a ``status`` right after ``up`` could call the cluster unhealthy.
+Without this wait, a ``status`` right after ``up`` could report the cluster as unhealthy.
 """
 
 from __future__ import annotations
@@ -16,17 +16,24 @@ from dkv_harness.survey.survey import Survey
 
 TIMEOUT_S = 15.0
 REBALANCING_S = 1.5
-"""How long the leaders of a restarted sharded cluster must stay the same.
+"""How long the group leaders of a restarted sharded cluster must stay unchanged for it to count as stable.
 
-Its stored table still says "settled", although the elections have placed the leaders at random. The balancer notices
-that at its next poll: it polls every 0.5 s, and waits up to 0.5 s for the nodes' reports.
+After a restart, the stored shard table still says "settled" (balanced), although the elections have placed the leaders
+at random. The balancer notices that at its next poll: it polls every 0.5 s, and waits up to 0.5 s for the nodes'
+reports.
 """
 TRANSIENT_TROUBLES = frozenset({NO_LEADER, "group_no_leader", NO_VOTE, LINK_DOWN, "snapshot", "lag"})
-"""The troubles that a start causes. Waiting does not end the others, such as a nearly full disk."""
+"""The health problems that are normal while a cluster starts, and that the start waits to disappear.
+
+Waiting would not resolve other problems, such as a nearly full disk.
+"""
 
 
 def wait(cluster: Cluster, names: Sequence[str], *, is_resumed: bool) -> None:
-    """Wait until the cluster of these nodes is steady. Raises as ``Cluster.wait`` does."""
+    """Wait until no election, leadership transfer or reconnection is under way among the named nodes.
+
+    Raises the same errors as ``Cluster.wait``.
+    """
     steadiness = Steadiness(is_resumed=is_resumed)
     clock = AwakeClock()
     deadline = CatchUpDeadline(TIMEOUT_S)
@@ -34,7 +41,10 @@ def wait(cluster: Cluster, names: Sequence[str], *, is_resumed: bool) -> None:
 
 
 class Steadiness:
-    """Follows the surveys of a starting cluster. ``is_resumed`` says that it started from stored data. No I/O."""
+    """Decides from successive status polls whether a starting cluster has become stable. No I/O.
+
+    ``is_resumed`` says that the cluster started from stored data.
+    """
 
     def __init__(self, *, is_resumed: bool) -> None:
         self._is_resumed = is_resumed

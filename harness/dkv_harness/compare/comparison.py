@@ -82,11 +82,20 @@ times the other and also exceeds it by the margin. The margins allow for a busy 
 cent of the requests slow. One such pause postpones a recovery by up to two seconds, which is that margin.
 """
 CLOSE_RECOVERY_DEFINITIONS = {3, 4}
-"""Those of 0.15 and 0.16. Their recoveries cannot be judged, but a baseline of 0.15 stays valid for all else."""
+"""The versions of the definition of recovery time that dkv 0.15 and 0.16 use.
+
+Recovery times cannot be compared between these two, but a baseline run of 0.15 stays valid for all other results.
+"""
 QUIET_MARGIN_MS = 10.0
-"""The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
+"""The minimum difference that counts in the median latency of the *quiet window*, the time before the first event.
+
+The margin is wide, because that window lasts only a few seconds.
+"""
 USAGE = {"cpu": ("% CPU", 100), "memory_bytes": ("MiB", 2**-20)}
-"""What a load test's busiest node used: the field of its profile, the unit, and the factor to that unit."""
+"""The resources of a load test's busiest node that are compared.
+
+Each key is a field of the node's profile. Its value is the displayed unit, and the factor that converts to that unit.
+"""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 ROW_END = "to_s"
 """The field of an event's row that has its end. Since 0.17 (definition 2), a row lasts while its disturbance does."""
@@ -98,8 +107,9 @@ LENGTHENED_S_MIN = 1.0
 class ComparedRow:
     """The comparison of one measurement of one system. ``a`` and ``b`` are its values in the two runs.
 
-    ``ratio`` is the confidence interval of B/A. If there is a ``peer``, ``beside`` and ``beside_median`` are the
-    interval and the value of B/A for the system's ratio to that peer.
+    ``ratio`` is the confidence interval of B/A. ``peer`` names another system that both runs measured, if there is one.
+    In that case ``beside`` and ``beside_median`` are the interval and the value of B/A, computed from this system's
+    results divided by the peer's.
     """
 
     what: str
@@ -113,9 +123,9 @@ class ComparedRow:
     beside_median: float | None
     verdict: Change
     paired: float | None = None
-    """The median of the rounds' own ratios, if they were taken in turn. ``ratio`` is then its interval."""
+    """The median of the per-round ratios B/A, if the two runs' rounds alternated. ``ratio`` is then its interval."""
     name: str = ""
-    """The name of the requests, if the row is not about all."""
+    """The request name that this row is about, or "" if the row covers all requests."""
     warned: tuple[str, ...] = ()
     """The runs, A or B, that have a warning which affects this value."""
 
@@ -134,7 +144,10 @@ class ComparedRow:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """A row for each measurement that both runs have. ``warnings`` name unmatched cells and reasons for doubt."""
+    """The comparison of two runs, with a row for each measurement that both have.
+
+    ``warnings`` names the workloads that only one run has, and any reasons to distrust the results.
+    """
 
     a: Recording
     b: Recording
@@ -145,7 +158,7 @@ class Comparison:
 
     @property
     def exit_code(self) -> int:
-        """The exit code of ``compare``: dkv became slower, that could not be judged, or all is fine."""
+        """The exit code of ``compare``: SLOWER if dkv became slower, UNDECIDED if that cannot be judged, else FINE."""
         if any(row.is_regression for row in self.rows):
             return CompareExit.SLOWER
         return CompareExit.UNDECIDED if self.undecided else CompareExit.FINE
@@ -176,7 +189,10 @@ def _systems(run: Recording) -> set[str]:
 
 
 def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) -> Comparison:
-    """Pair the results of two runs of one system each. Neither is a regression of the other, so none is judged."""
+    """Compare two runs that each measured a different single system.
+
+    The results are only shown side by side and not judged, because neither can be a regression of the other.
+    """
     (first,) = _systems(a)
     (second,) = _systems(b)
     as_first = replace(
@@ -196,13 +212,13 @@ def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Threshold
 
 
 def _comparable_settings(run: Recording) -> dict[str, str]:
-    """Return the settings of a run's load, without its client, which each system has of its own."""
+    """Return the settings of a run's load, except for the client, since each system has its own client."""
     definition = {name: text for name, text in run.manifest.get("definition", {}).items() if name != "client"}
     return _settings(run) | definition
 
 
 def _stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """Yield the stall of each request name in each event that two load tests have at the same place."""
+    """Yield a row with the stall of each request name, for each event at the same position in two load tests."""
     if not (a.results and b.results):
         return
     for number, (before, after) in enumerate(zip(a.results[0].events, b.results[0].events, strict=False), 1):
@@ -215,7 +231,10 @@ def _stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
 
 
 def _usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """Yield what the busiest node of two load tests used. Two searches end at different rates, so they have no rows."""
+    """Yield rows with the CPU and memory use of the busiest node in two load tests.
+
+    Searches for the maximum throughput get no rows, because they end at different request rates.
+    """
     for quantity, (unit, factor) in USAGE.items():
         found = [
             [causes.highest(result.profile.nodes, quantity) for result in run.results if not result.limit]
@@ -229,7 +248,7 @@ def _usage(a: Recording, b: Recording) -> Iterator[ComparedRow]:
 
 
 def of_limits(a: Recording, b: Recording, thresholds: Thresholds = DEFAULTS) -> Comparison:
-    """Compare only the limits that two searches have found, and not their steps."""
+    """Compare only the maximum throughputs that two search runs have found, and not the steps of the searches."""
     return _concluded(a, b, [*_limits(a, b, thresholds)], _mismatch(a, b), thresholds)
 
 
@@ -308,7 +327,7 @@ def _with_warnings(row: ComparedRow, kind: Affects, a: Recording, b: Recording) 
 
 
 def _other_settings(a: Recording, b: Recording) -> str:
-    """Name the settings in which the runs differ, if that leaves nothing to compare; else ""."""
+    """Describe the settings in which the runs differ, if that makes them incomparable. Otherwise return ""."""
     known_a = _cluster_settings(a)
     known_b = _cluster_settings(b)
     before = {name: known_a[name] for name in known_a if name in known_b}
@@ -323,7 +342,10 @@ def _other_settings(a: Recording, b: Recording) -> str:
 
 
 def _cluster_settings(run: Recording) -> dict[str, object]:
-    """Return what a run knows of its cluster. The conditions of one that was named by its host are unknown."""
+    """Return the settings of a run's cluster, as far as the run recorded them.
+
+    If the run was only given the host of an existing cluster, that cluster's conditions are unknown.
+    """
     settings = dict(run.manifest.get("cluster", {}))
     if (conditions := run.manifest.get("conditions", "")) is not None:
         settings["conditions"] = conditions or "none"
@@ -333,7 +355,10 @@ def _cluster_settings(run: Recording) -> dict[str, object]:
 
 
 def _settings(run: Recording) -> dict[str, str]:
-    """Return the values that each field has in a run's cells. The rates of a search are no setting."""
+    """Return the values that each field of ``Cell`` has in a run's workloads.
+
+    The request rates that a search for the maximum throughput tried do not count as settings.
+    """
     settings = {}
     for name in Cell.__struct_fields__:
         values = sorted({getattr(sample.cell, name) for sample in run.samples})
@@ -344,7 +369,10 @@ def _settings(run: Recording) -> dict[str, str]:
 
 
 def _ran_in_turn(a: Recording, b: Recording) -> bool:
-    """Whether the runs are two sides of one `bench`: they began together, and have their rounds at other moments."""
+    """Whether the two runs come from one ``bench`` command that alternated between them.
+
+    Such runs began at the same time, but their corresponding rounds started at different times.
+    """
     if not a.manifest.get("began") or a.manifest["began"] != b.manifest.get("began"):
         return False
 
@@ -370,7 +398,7 @@ def _disturbance(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresh
 
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresholds: Thresholds) -> str:
-    """Return why no verdict is possible, or "". The peers' rows count only if neither run has dkv."""
+    """Return why no verdict is possible, or "". Other systems' rows count only if neither run measured dkv."""
     if b.manifest.get("held") is False:
         return "B is a load test that failed"
     if disturbance := _disturbance(a, b, rows, thresholds):
@@ -402,7 +430,10 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
 def _cells(
     a: Recording, b: Recording, rng: Random, thresholds: Thresholds, *, pairs_unlike: bool
 ) -> Iterator[ComparedRow]:
-    """Yield the rows of the common cells. With ``pairs_unlike``, runs that have none are paired cell by cell."""
+    """Yield the rows of the workloads (*cells*) that both runs have.
+
+    If ``pairs_unlike`` is true and the runs have no workload in common, their workloads are paired one by one.
+    """
     cells_a = statistics.by_cell(a.samples)
     cells_b = statistics.by_cell(b.samples)
     are_paired = _ran_in_turn(a, b)
@@ -431,7 +462,7 @@ def _cells(
 
 
 def _place(a: Cell, b: Cell) -> str:
-    """Describe A's cell, and what is different in B's."""
+    """Describe run A's workload ``a``, and how run B's workload ``b`` differs from it."""
     place = wording.place(a)
     others = [part for part in wording.place(b).split(", ") if part not in place.split(", ")]
     return f"{place} (B: {', '.join(others)})" if others else place
@@ -501,13 +532,20 @@ def _is_within_threshold(measure: Measure, a_ms: float, b_ms: float, thresholds:
 
 
 def _small_difference(a_ms: float, b_ms: float, *, is_clear: bool) -> Change:
-    """Judge two latencies within the threshold. Equal tests differ by MATTERS, however alike their stretches are."""
+    """Return the verdict on two latencies whose difference is below the threshold for a change.
+
+    The difference is reported as slight only if it is significant (``is_clear``) and at least MATTERS. Identical tests
+    differ by that much, even if each is steady over time.
+    """
     ratio = statistics.ratio(b_ms, a_ms)
     return changes.slight(ratio, more_is_better=False) if is_clear and abs(ratio - 1) >= MATTERS else Change.SAME
 
 
 def _names(run: Recording) -> set[str]:
-    """Return the request names that can be compared. Two searches end at different rates, so they have none."""
+    """Return the request names of a load test that can be compared.
+
+    A search for the maximum throughput has none, because two searches end at different request rates.
+    """
     return {name for result in run.results if not result.limit for name in result.names}
 
 
@@ -529,7 +567,10 @@ def _of_name(
 def _verdict_on_name(
     measure: Measure, a: Side, b: Side, stretches_min: int, rng: Random | None, thresholds: Thresholds
 ) -> tuple[Interval, Change]:
-    """A name has changed only if its whole interval lies beyond the factor by which equal tests can differ."""
+    """Return the confidence interval and the verdict for the requests of one name in two load tests.
+
+    They count as changed only if the whole interval lies beyond the factor by which identical tests can differ.
+    """
     if min(a.failures.ended, b.failures.ended) < whole_runs.NAME_REQUESTS_MIN:
         return NO_INTERVAL, Change.RARE
     if min(len(a.stretches), len(b.stretches)) < stretches_min:
@@ -578,7 +619,10 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
 
 
 def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[ComparedRow]:
-    """Yield the row that compares two searches' highest rates. Each rate is exact only to a factor of LIMIT_GAP."""
+    """Yield the row that compares the maximum throughputs that two search runs have found.
+
+    Each is exact only to a factor of LIMIT_GAP.
+    """
     if (before := _limit(a)) and (after := _limit(b)) and before.system == after.system:
         ratio = statistics.ratio(after.value, before.value)
         verdict = Change.SAME
@@ -596,7 +640,7 @@ def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[Comp
 
 
 def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether these manifests, or these rows of events, have a figure by different definitions."""
+    """Whether ``records`` (manifests or rows of events) use different definitions of the measurement ``figure``."""
     return len(_definitions(figure, records)) > 1
 
 
@@ -614,7 +658,10 @@ Systems = Mapping[str, Sequence[Sample]]
 def _paired_cell(
     cell: Cell, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random, thresholds: Thresholds
 ) -> ComparedRow | None:
-    """Judge a cell by B/A within each round, which the machine's drift does not enter. None if pairs are too few."""
+    """Judge a workload by the ratio B/A within each round, which a drift of the machine's speed does not affect.
+
+    Returns None if too few rounds can be paired.
+    """
     of, unit, more_is_better = quantity_of(cell)
     ratios = statistics.ratios(statistics.pairs(b, a, of))
     if ratios is None or ratios.count < ROUNDS_MIN:
@@ -648,7 +695,7 @@ def _figures(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) ->
 def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     """Yield the rows of each event that both runs have.
 
-    If each run has one list of events, those two are compared. Otherwise only identical lists are.
+    If each run has a single list of events, those two lists are compared. Otherwise only identical lists are compared.
     """
     pairs = list(product(tables_of(a.events), tables_of(b.events)))
     if len(pairs) > 1:
@@ -670,7 +717,10 @@ def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
 
 
 def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[ComparedRow]:
-    """Yield the row of the writes before a load test's first event. Reads and events would hide a slower flush."""
+    """Yield the row that compares the median write latency before a load test's first event.
+
+    It has a row of its own, because reads and events would hide the effect of a slower flush.
+    """
     before, after = (table.median(0, system, "p50_ms", "writes") for table in (a, b))
     if before and after:
         change = Change.SLOWER if after > before else Change.FASTER
@@ -683,9 +733,10 @@ Place = tuple[EventTable, int]
 
 
 def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
-    """Yield a row for each of an event's EVENT_FIGURES, and one for its failures, unless it is 0 in both runs.
+    """Yield the rows that compare one event in two runs: one for each of EVENT_FIGURES, and one for failures.
 
-    If a value is missing, or the conditions differ (``are_alike`` is false), end with a row that has no verdict.
+    A quantity that is 0 in both runs gets no row. If a value is missing, or the conditions differ (``are_alike`` is
+    false), the last row has no verdict.
     """
     what = f"{EVENT}{a[1]}, {a[0].commands[a[1]]}"
     for figure, (unit, margin) in EVENT_FIGURES.items():
@@ -723,9 +774,10 @@ def _is_lengthened(system: str, a: Place, b: Place) -> bool:
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
-    """Whether a single round's recovery differs although its medians do not.
+    """Whether a difference in recovery time is probably chance: a run has one round, and the median latencies agree.
 
-    A recovery is measured against its own run's quiet p99, so it also grows if that happened to be low.
+    The recovery time is measured against the p99 of its own run before the first event. So it also grows if that p99
+    happened to be low.
     """
     if figure != RECOVERY or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
         return False

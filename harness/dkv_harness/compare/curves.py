@@ -1,4 +1,7 @@
-"""Compares two curves, value by value, by the rules for two load tests. The runs' folders name the values."""
+"""Compares two results of ``dkv-harness measure``, separately for each value of the varied factor.
+
+It uses the same rules as a comparison of two load tests. The values are read from the names of the runs' folders.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ def _planned_values(curve: Path) -> int:
 
 
 def _with_values(sentences: dict[str, list[str]], common: Sequence[str]) -> list[str]:
-    """Return each sentence after the values that it is about, unless it is about all."""
+    """Return each message prefixed with the factor values to which it applies. A message about all gets no prefix."""
     found = []
     for sentence, values in sentences.items():
         distinct = dict.fromkeys(values)

@@ -1,8 +1,8 @@
-"""Suggests the adapter setting that may explain a violation.
+"""Suggests which adapter setting may have caused a violation.
 
 An adapter is the class through which the testbed runs a system other than dkv. A new adapter's first violations often
-come from a default that does not fit its system. So a violated check names the setting to look at, if what the run
-observed fits that explanation. The verdict stays invalid. No I/O.
+come from a default that does not fit its system. So if the run's observations match such a cause, the message of the
+violated check names the setting to look at. The verdict stays invalid. No I/O.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ LINEARIZABILITY = "linearizability"
 
 @dataclass(frozen=True, slots=True)
 class Circumstances:
-    """Observations of a run that point to one of the adapter's settings."""
+    """Observations from a run that suggest that a violation is due to a wrong setting in the system's adapter."""
 
     restarted_without_files: bool = False
     """Whether a node was restarted although no node has written to its data directory."""
     lost_old_writes: bool = False
-    """Whether a power loss hit disks that never write unflushed data back by themselves."""
+    """Whether a simulated power loss occurred on disks that are set to keep no unflushed writes, however old."""
     cas_never_created: bool = False
     has_transactions: bool = False
 
 
 def cas_never_created(events: Iterable[Event]) -> bool:
-    """Whether some cas expected an absent key, and every one of them failed."""
+    """Whether the history has compare-and-set operations that expect an absent key, and all of them failed."""
     ends = {e.type for e in events if e.f == "cas" and isinstance(e.value, list | tuple) and e.value[0] is None}
     return EventType.FAIL in ends and EventType.OK not in ends
 
 
 def advised(check: Check, seen: Circumstances) -> Check:
-    """Return the check, with the suggested settings appended to its sentence if it is violated."""
+    """Return the check. If it is violated, append to its message the adapter settings that may be the cause."""
     if check.validity is not Validity.INVALID or not (advice := "; ".join(_advice(check.name, seen))):
         return check
     return replace(check, sentence=f"{check.sentence} ({advice})")

@@ -25,8 +25,9 @@ from dkv_harness.systems.adapter import Role
 AWAKE = "testbed awake"
 FAILOVER = "failover seen"
 RATE_SHARE_MIN = 0.2
-"""The share of the planned operations per second that must succeed. Below it, the cluster was down most of the time or
-was too slow.
+"""The minimum fraction of the planned throughput that a run must achieve with successful operations.
+
+Below it, the cluster was down most of the time or was too slow.
 """
 FAULTS_SHOWN_MAX = 5
 NOT_BEGUN = "it was not begun"
@@ -39,11 +40,11 @@ why it did not fire.
 
 
 def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
-    """Return the faults that are due, each with its outcome. These were begun, or should have ended by ``until_s``.
+    """Return the planned faults that were begun or should have ended by ``until_s``, each with its outcome.
 
-    The outcomes come from the same summary of the records (``bands``) that a report shows. A fault that was still
-    active when the run stopped was never probed, so it is undecided: it does not count as fired, and is not held
-    against the run.
+    The outcomes come from the same summary of the records (``bands``) that a report shows. If a fault was still active
+    when the run stopped, its effect was never checked, so its outcome is undecided. It counts neither as effective nor
+    as ineffective.
     """
     probed = {record.fault for record in records if record.phase is Phase.PROBE}
     words = {band.fault: _why_not_fired(band, band.fault in probed) for band in bands(records)}
@@ -60,7 +61,10 @@ def _why_not_fired(band: Band, was_probed: bool) -> str | None:
 
 
 def not_begun(due: Due) -> list[FaultRecord]:
-    """Make a record for each due fault that was never begun, so that the report lists every fault that is counted."""
+    """Return a record for each planned fault that should have begun but never did.
+
+    With these records, the report lists every fault that it counts.
+    """
     return [
         FaultRecord(
             fault=fault.number,
@@ -77,7 +81,7 @@ def not_begun(due: Due) -> list[FaultRecord]:
 
 
 def fired(due: Due) -> Assumption:
-    """Return the assumption that every due fault fired, leaving aside those that are undecided."""
+    """Check the run's assumption that every fault in ``due`` had an effect. Undecided faults are ignored."""
     undecided = sum(word is None for _, word in due)
     idle = [(fault, word) for fault, word in due if word]
     examples = "; ".join(f"{fault.kind} at {fault.start_s:g} s: {word}" for fault, word in idle[:FAULTS_SHOWN_MAX])
@@ -93,9 +97,10 @@ def fired(due: Due) -> Assumption:
 
 
 def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
-    """Return the assumption that the leader changed at least once, if a fault that fired could have removed a leader.
+    """Check the run's assumption that the leader changed at least once.
 
-    ``leaders`` are all nodes that were seen leading.
+    The result is empty unless an effective fault could have removed a leader. ``leaders`` are all nodes that were seen
+    leading.
     """
     families = (Family.KILL, Family.PAUSE, Family.PARTITION)
     able = (fault for fault, why in due if why == "" and fault.kind in KINDS and KINDS[fault.kind].family in families)
@@ -113,7 +118,7 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
 
 
 def pace(planned: int, begun: int) -> Assumption:
-    """Return the assumption that a steady plan (one fault at a time, at a fixed interval) began all its faults.
+    """Check the run's assumption that a plan of one fault at a time, at a fixed interval, began all its faults.
 
     A fault is skipped if the nodes do not recover from the previous one in time.
     """
@@ -126,7 +131,10 @@ def per_s(done: int, elapsed_s: float) -> float:
 
 
 def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
-    """Return the assumption that the minimum rate was reached. ``done`` counts the plan's successful operations."""
+    """Check the run's assumption that the throughput reached ``RATE_SHARE_MIN`` of the ``planned`` throughput.
+
+    ``done`` is the number of planned operations that succeeded.
+    """
     reached = per_s(done, elapsed_s)
     sentence = f"{reached:.0f} operations per second succeeded, of {planned:.0f} planned"
     return Assumption(name="minimum rate", held=reached >= planned * RATE_SHARE_MIN, sentence=sentence)
@@ -143,9 +151,9 @@ def awake(lost_s: float) -> Assumption:
 
 
 def disk_model(writeback_s: float) -> Assumption:
-    """Return an assumption that states what the testbed's disks keep through a power loss.
+    """Return an ``Assumption`` that describes which writes the testbed's simulated disks keep through a power loss.
 
-    It always holds, and is reported only to help in reading the verdict.
+    It always holds, and is reported only to help the reader interpret the verdict.
     """
     sentence = f"a power loss keeps what was flushed, is {writeback_s:g} s old, or was written before the load"
     if writeback_s == math.inf:
@@ -170,10 +178,10 @@ def sequential(events: Iterable[Event]) -> Assumption:
 
 
 def healthy(name: str, survey: Survey) -> Assumption:
-    """Return the assumption that all nodes answer and are voters, and that the survey's leader has no rival.
+    """Check the run's assumption that all nodes answer and are voters, and that only one node claims to lead.
 
-    For a system that reports no roles, it is enough that all nodes answer. Unlike ``survey.health``, this asks every
-    node for the voters, and ignores troubles such as a skewed clock, which do not make a verdict mean less.
+    For a system that reports no roles, it is enough that all nodes answer. Unlike ``survey.health``, this checks every
+    node's list of voters. It also ignores problems that do not weaken a verdict, such as a skewed clock.
     """
     statuses = survey.statuses
     nodes = counted(len(survey.members), "node")

@@ -31,7 +31,9 @@ INTERIM_STEPS_MAX = 100_000
 later, and checked in full at the end.
 """
 NICE = 5
-"""Lowers this process's priority below that of nodes and clients, since a slightly late report does no harm."""
+"""The niceness of the checker's process. It gives way to nodes and clients, since a slightly late report is
+harmless.
+"""
 
 
 class CheckerJob(msgspec.Struct, frozen=True):
@@ -45,24 +47,27 @@ class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
     """The checker's verdict so far."""
 
     judged: int
-    """How many events it has taken into account."""
+    """The number of history events that this report covers."""
     validity: Validity
     checks: tuple[Check, ...] = ()
-    """The checks. They are included only in the last report and in reports of a violation."""
+    """The results of the checks. They are included only in the final report, and in reports of a violation."""
     last: bool = False
 
 
 class HistoryChecker:
-    """Checks a growing history and produces ``CheckerReport``s. ``workload`` is the name of the checker's model.
+    """Checks a growing history and produces a ``CheckerReport`` on request. ``workload`` names the checker's model.
 
-    If ``promise`` is weaker than linearizability, it is checked only for the keys that are not known to be
-    linearizable, since a linearizable key keeps every weaker promise.
+    ``promise`` is the consistency level to check. If it is weaker than linearizability, it is checked only for the keys
+    that are not known to be linearizable, since a linearizable key satisfies every weaker level.
     """
 
     def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
         self._promise = promise
         self._standings: dict[str | None, PromiseVerdict] = {}
-        """The cached results of the weaker promise, by key. A new event on a key drops its entry."""
+        """The cached results, by key, of checking a consistency level weaker than linearizability.
+
+        A new event on a key removes that key's entry.
+        """
         self._model = MODELS[workload]
         self._checker = Checker(workload)
         self._judged = self._fed = 0
@@ -126,7 +131,9 @@ class HistoryChecker:
         return Check(name=name, validity=Validity.VALID, detail=detail)
 
     def _explain(self, judgement: Judgement) -> Check:
-        """Explain the key that was violated first, with a sentence and a minimal sub-history."""
+        """Return a failed ``Check`` for the key with the earliest violation, with a message and a minimal
+        sub-history.
+        """
         keys = [verdict.key for verdict in judgement.refuted]
         explanations = [explain(self._model, key, self._checker.history(key)) for key in keys[:EXPLAINED_MAX]]
         return _violation(NAME, min(explanations, key=lambda explanation: explanation.time_s), {"keys": keys})

@@ -22,22 +22,30 @@ WORK = "something was acknowledged"
 HARM = "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""At least one operation in this many must succeed. The number comes from 378 valid runs with a sound node: two of
-them, on a badly overloaded machine, had a lower share of successes, and the next worst had one in 60. A cluster that
-serves only until the first fault of a one-minute run may have one in 120.
+"""For a run to get a verdict, at least one in this many operations must succeed.
+
+The number comes from 378 valid runs with a correct node implementation. Two of them, on a badly overloaded machine, had
+a lower share of successes, and the next worst had one in 60. A cluster that serves only until the first fault of a
+one-minute run may have one in 120.
 """
 SUCCESSES_MIN = 10
-"""The number of successes that even a short run needs. A run with few operations needs only a quarter of them."""
+"""The minimum number of successful operations for a run to get a verdict, even if the run is short.
+
+In a run with very few operations, it is enough that a quarter of its operations succeed.
+"""
 SUCCESSES_ENOUGH = 1000
-"""This many successes always suffice, however far the planned rate exceeds what the machine can do."""
+"""The number of successful operations that is always enough for a verdict, however many others failed.
+
+It matters when the planned throughput far exceeds what the machine can do.
+"""
 TRIES_MIN = 20
-"""A kind of operation that was tried this often must have been answered at least once."""
+"""The number of attempts after which a type of operation must have got at least one answer to count as tested."""
 
 
 def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statistics: Mapping[str, Any]) -> Verdict:
-    """Combine the checks into a verdict: invalid if any check is, else unknown if any is, else valid.
+    """Combine the checks into a verdict: invalid if any check is invalid, else unknown if any is unknown, else valid.
 
-    Assumptions that did not hold are added to the sentence, but do not change the validity.
+    Assumptions that did not hold are mentioned in the verdict's message, but do not change its validity.
     """
     for validity in (Validity.INVALID, Validity.UNKNOWN):
         found = [check for check in checks if check.validity is validity]
@@ -180,7 +188,7 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
 
 
 def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
-    """Check that the testbed's own clients did enough work: ``acknowledged``, but stricter.
+    """Check that enough operations of the testbed's own clients succeeded. It is stricter than ``acknowledged``.
 
     These clients send many operations, so up to SUCCESSES_MIN successes are required even of a short run, and at least
     one must be a write. ``events`` is the history up to the moment when these clients stopped.
@@ -197,10 +205,11 @@ def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
 
 
 def _unanswered(events: Sequence[Event]) -> list[str]:
-    """Return a sentence for each kind of operation that was often tried, and never got a success or a mismatch.
+    """Return a message for each type of operation that was tried often, but never got an answer.
 
-    Where nearly everything fails, a rare kind may lack an answer by chance. So a kind counts only if it would have had
-    SUCCESSES_MIN answers at the lowest share of answers among the other kinds.
+    An answer is a success or a compare-and-set mismatch. If nearly all operations fail, a rare type may lack an answer
+    by chance. So a type is reported only if it would have had SUCCESSES_MIN answers at the lowest answer ratio of the
+    other types.
     """
     ends = [event for event in events if event.type is not EventType.INVOKE]
     tries = Counter(event.f for event in ends)
@@ -220,10 +229,10 @@ def only_reads(event: Event) -> bool:
 
 
 def harmed(due: int, fired: int) -> Check:
-    """Check that at least half of the ``due`` faults fired (had an effect). If not, the result is unknown.
+    """Check that at least half of the ``due`` planned faults had an effect (``fired``). If not, the result is unknown.
 
-    If only a few did not fire, for example because no node was free, that is reported as a failed assumption. If most
-    did not fire, the run did not test its plan.
+    If only a few had no effect, for example because no node was free, that is reported as a failed assumption instead.
+    If most had no effect, the run did not test what its plan intended.
     """
     if 2 * fired >= due:
         return Check(name=HARM, validity=Validity.VALID, detail={"due": due, "fired": fired})

@@ -2,10 +2,10 @@
 
 Chaos runs use it on their backups, and scenarios on a restored or recovered cluster.
 
-Each written value has a span in which it may have been the key's current value. The span starts when its write began,
-and ends when a later write is acknowledged; "later" means begun after the first write was acknowledged. A copy is
-correct only if there is one moment, while the copy was being made, that lies in the spans of all its values. Only the
-clients' own times are used: the system's revisions are not trusted.
+Each written value has a time span in which it may have been the key's current value. The span starts when its write
+began. It ends when a later write is acknowledged, where "later" means begun after the first write was acknowledged. A
+copy is correct only if some moment during its creation lies in the spans of all its values. Only times that the clients
+measured are used, because the system's revisions are not trusted.
 """
 
 from __future__ import annotations

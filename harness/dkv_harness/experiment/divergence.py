@@ -1,7 +1,7 @@
-"""Finds the keys in which two nodes of dkv differ, once their digests have shown that they do.
+"""Finds the keys in which two dkv nodes differ, after their digests (hashes of all their data) have differed.
 
-It reads both nodes' own copies before they are paused or stopped. Invariant: it only adds to a violation's message. If
-the nodes do not answer in time, the violation is reported without keys.
+It reads the local data of both nodes before they are paused or stopped. Invariant: it only adds detail to the message
+of a violation. If the nodes do not answer in time, the violation is reported without keys.
 """
 
 from __future__ import annotations
@@ -25,10 +25,13 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 
 CHECKS = (invariants.PREFIX, checks.DIGESTS, shard_checks.REPLICAS)
 SEARCH_S = 5.0
-"""The time for the whole search. It is short, because a run that stops at a violation pauses its nodes only then."""
+"""The timeout for finding the keys in which two nodes differ.
+
+It is short, because a run that stops at a violation pauses its nodes only after this search.
+"""
 SHOWN_MAX = 3
 CONTEXT_CHARS = 12
-"""Two long values are shown from this many characters before their first difference."""
+"""When two long values differ, the number of characters that are shown before their first difference."""
 
 
 class Row(NamedTuple):
@@ -52,14 +55,17 @@ Differences = dict[str, tuple[Row | None, Row | None]]
 
 
 class Divergence(NamedTuple):
-    """Two nodes with different digests, and their rows of each key that differs."""
+    """Two nodes whose data digests differ, and for each differing key the ``Row`` that each node stores."""
 
     one: str
     other: str
     rows: Differences
 
     def explain(self, check: Check) -> Check:
-        """Add the first keys to a violation that is about digests, and return any other check unchanged."""
+        """If ``check`` reports unequal data digests, add the first few differing keys to its message.
+
+        Any other check is returned unchanged.
+        """
         if check.name not in CHECKS or check.validity is not Validity.INVALID:
             return check
         nodes = f"{self.one} and {self.other}"
@@ -110,7 +116,10 @@ async def find(system: DkvSystem, observer: Observer) -> Divergence | None:
 
 
 async def _compare(system: DkvSystem, group: int, one: str, other: str) -> Divergence:
-    """Compare twice and keep what is the same both times, which leaves out the writes that were still in flight."""
+    """Read the data of two nodes twice, and return the differences that appear both times.
+
+    Reading twice filters out the differences that are caused by writes still in flight.
+    """
     first = differences(await _rows(system, one), await _rows(system, other))
     await asyncio.sleep(POLL_S)
     second = differences(await _rows(system, one), await _rows(system, other))
@@ -121,7 +130,10 @@ async def _compare(system: DkvSystem, group: int, one: str, other: str) -> Diver
 
 
 async def _rows(system: DkvSystem, node: str) -> dict[str, Row]:
-    """Scan a node's own copy. dkv's client is not used, because it may turn to another node. Raises Unanswered."""
+    """Read all keys from the local data of one node. Raises Unanswered.
+
+    dkv's client library is not used, because it may fail over to another node.
+    """
     if (address := system.addresses().get(node)) is None:
         raise Unanswered(f"{node} is no longer a member", sent=False)
     rows = {}

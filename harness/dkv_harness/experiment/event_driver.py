@@ -25,31 +25,40 @@ from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.survey.survey import Survey, electing
 
 WARM_S = 1.0
-"""The warm-up before the quiet window, while clients connect."""
+"""The warm-up time in which clients connect, before the baseline measurement without faults begins."""
 LEAD_S = 0.25
-"""How long before its command a window opens, so that it includes the requests in flight when the event hits."""
+"""How long before an event's command its measurement window opens.
+
+The window then includes the requests that are in flight when the event takes effect.
+"""
 WINDOW_S = 4.0
-"""The default length of the quiet window, and how long an event's window stays open after its command has finished.
+"""The default length of the baseline measurement, and how long an event is measured after its command has ended.
+
 That covers an election, and leaves time to see whether latency has recovered.
 """
 TAIL_S = 1.25
-"""How long the load continues after the last window. A request of that window that is still unanswered at the end has
-then waited for over a second.
+"""How long the load continues after the last measurement window.
+
+A request from that window that is still unanswered when the load stops has thus waited for over a second.
 """
 
 
 def planned_windows(events: Sequence[Event], began_s: float) -> list[EventWindow]:
-    """Return the quiet window of a load that begins at ``began_s``, and one for each event that has yet to open."""
+    """Return the measurement windows for a load that begins at ``began_s``.
+
+    The first is the baseline ("quiet") window. It is followed by one window for each event, whose times are not set
+    yet.
+    """
     from_s = began_s + min(WARM_S, (events[0].at_s or WINDOW_S) / 4)
     return [EventWindow("quiet", from_s, from_s), *(EventWindow(event.command) for event in events)]
 
 
 class EventDriver:
-    """Carries out the events in order, and afterwards gives the cluster the faults that it had before.
+    """Runs scheduled events, such as ``kill leader``, in order, and then restores the cluster's previous faults.
 
-    ``windows`` holds the quiet window and one window per event. All are created at the start, so that a test that ends
-    early can report which events it missed. ``on_done`` is called with an event's number when its command has ended.
-    ``healed_s`` is the length of the window after a command that only ends a fault.
+    ``windows`` holds the measurement windows: one for the baseline, and one per event. All are created at the start, so
+    that a test that ends early can report which events it missed. ``on_done`` is called with an event's number when its
+    command has ended. ``healed_s`` is the length of the window after a command that only ends a fault.
     """
 
     def __init__(
@@ -73,10 +82,13 @@ class EventDriver:
         self.windows = planned_windows(events, began_s)
         self._running: dict[Future[None], Event] = {}
         self._floods: dict[Flood, EventWindow] = {}
-        """Each flood, with the window of the event that began it."""
+        """Maps each flood (background load generator) to the measurement window of the event that started it."""
 
     async def run(self, after_load: Callable[[], object] = lambda: None) -> None:
-        """Carry out all events, in threads. ``after_load`` is called there when the load may stop, before healing."""
+        """Run all events in worker threads.
+
+        ``after_load`` is called in a worker thread as soon as the load may stop, before the faults are healed.
+        """
 
         def drive() -> None:
             with self._cluster.operator.restoring():
@@ -121,10 +133,11 @@ class EventDriver:
             self._sleep_until(before.to_s + TAIL_S)
 
     def _run_event(self, number: int, due_s: float, before: EventWindow) -> None:
-        """Run an event's command at ``due_s``, closing the window ``before`` and opening the event's.
+        """Run the command of event ``number`` at ``due_s``, and switch from the measurement window ``before`` to its
+        own.
 
-        A fault lasts until the command that ends it has finished, so the requests until then stay in the fault's
-        window.
+        If the command ends a fault, the switch happens only when the command has finished. The requests until then
+        still count in the fault's window.
         """
         event = self._events[number - 1]
         window = self.windows[number]
@@ -150,7 +163,10 @@ class EventDriver:
         self._on_done(number)
 
     def _warn_of_unfired_faults(self) -> None:
-        """Report the faults of applications that are still active and have met no traffic. ``heal`` reports others."""
+        """Add a warning for each active fault between an application and the nodes that has not affected any traffic.
+
+        For faults that have already ended, ``heal`` gives this warning.
+        """
         pairs = zip(self._events, self.windows[1:], strict=True)
         windows = [window for event, window in pairs if window.at_s and isinstance(event.definition, ApplicationFault)]
         if windows:
@@ -158,7 +174,10 @@ class EventDriver:
                 windows[-1].warnings += tuple(applications.warnings_about(applications.active(self._cluster.run_dir)))
 
     def _tally_floods(self) -> None:
-        """Give each window what the floods got done in it. No other command may be running."""
+        """Store in each measurement window the request counts of the floods (background load) during that window.
+
+        No other command may be running during this call.
+        """
         lead_s = CLOCK.wall_lead_s  # A flood's process has the wall clock.
         for window in self.windows:
             times_s = window.from_s + lead_s, (window.to_s or math.inf) + lead_s
@@ -183,7 +202,10 @@ class EventDriver:
 
 
 def overtakes(event: Event, earlier: Event) -> bool:
-    """Whether ``event`` comes at its time even if the command of ``earlier`` still runs. Only a signal does."""
+    """Whether ``event`` starts at its scheduled time even if the command of the event ``earlier`` is still running.
+
+    Only an event that just sends a signal to processes does so.
+    """
     is_later = earlier.at_s is not None and event.at_s is not None and event.at_s - earlier.at_s > LEAD_S
     is_signal = event.definition in commands.PROCESSES and not event.definition.waits
     return is_later and is_signal and earlier.definition.waits

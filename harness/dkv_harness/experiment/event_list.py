@@ -19,11 +19,14 @@ from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
 EVENTS_MAX = 2_000
-"""The most events in a list: three hours of usual windows. Each has a row in the table, and a bar in the chart."""
+"""The maximum number of events in a list. At the default window length, they take three hours.
+
+Each event adds a row to the table of results, and a bar to the chart.
+"""
 AT_S_MAX = 86_400
-"""The latest time of an event."""
+"""The latest time at which an event can be scheduled, in seconds from the start of the load."""
 FILE_BYTES_MAX = 64 * 1024
-"""The greatest size of a list's file."""
+"""The maximum size of a file that holds a list of events."""
 
 _ROLES = ("leader", "follower")
 _CHURN = [
@@ -64,20 +67,23 @@ class Event(NamedTuple):
 
     @property
     def words(self) -> list[str]:
-        """The words after the verb."""
+        """The command's arguments, without the command's name."""
         return self.command.split()[1:]
 
     @property
     def ends_a_fault(self) -> bool:
-        """Whether the command only ends a fault. The fault is over when the command has finished."""
+        """Whether this event's command only ends a fault, as ``heal`` and ``resume`` do.
+
+        The fault counts as over once the command has finished.
+        """
         return self.verb in ("heal", "resume")
 
 
 def parse_events(text: str) -> tuple[Event, ...]:
     """Parse a list of events. Raises ValueError.
 
-    ``text`` holds commands, names of built-in lists (``NAMED``) and ``@FILE`` for a file with those two, separated by
-    semicolons or newlines.
+    The items in ``text`` are separated by semicolons or newlines. An item is a command, the name of a built-in list
+    (``NAMED``), or ``@FILE``. Such a file may contain commands and names of built-in lists.
     """
     given = [each for part in parts_of(text) for each in (parts_of(_read(part[1:])) if part[0] == "@" else [part])]
     parts = [" ".join(part.split()) for part in given]

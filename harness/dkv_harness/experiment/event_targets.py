@@ -1,6 +1,7 @@
-"""Lets the testbed's commands act on a ``Target``, whose links and disks are broken by the same means as in ``chaos``.
+"""Lets commands such as ``partition`` act on a ``Target`` (a system under test), with the injectors of ``chaos``.
 
-These means, the kernel's network and FUSE disks, work for any system, but only in the process that started its nodes.
+These injectors are the kernel's network and FUSE disks. They work for any system, but only from the process that
+started the system's nodes.
 """
 
 from __future__ import annotations

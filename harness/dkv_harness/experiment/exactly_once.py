@@ -64,7 +64,7 @@ def _first_missing(events: Sequence[Event], final: Event) -> Event | None:
 
 
 def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:
-    """Describe the acknowledged elements that are in no final read, or return "" if none was lost.
+    """Describe the acknowledged writes whose elements are missing from the final reads, or return "" if none is.
 
     The text says how many there are, which nodes acknowledged them, and which node became leader afterwards.
     """

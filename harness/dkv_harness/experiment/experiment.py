@@ -52,10 +52,11 @@ READY_POLL_S is the poll interval.
 READ_S = 5.0
 """The timeout of one read at one node."""
 BUSY_KEYS = 3
-"""How many of the most recently used keys the faults target."""
+"""How many of the most recently used keys are passed to faults that target keys in use."""
 CRASHES_EVERY = 4
-"""The number of polls between two searches of the logs for crashes, which is about a second. A search costs some
-milliseconds per minute of logs.
+"""The number of status polls between two searches of the logs for crashes. These polls take about a second.
+
+A search costs some milliseconds per minute of logs.
 """
 OPTIONAL = frozenset({gossip_checks.NAME, ORDER, assumptions.AWAKE})
 """The checks and assumptions that a caller may leave out."""
@@ -91,9 +92,14 @@ class Experiment:
         self.keys: dict[str, None] = {}
         """The keys that clients have used, the most recent last. The final phase reads them all."""
         self.checks: list[Check] = []
-        """The checks decided so far. The first one that fails gives the verdict its sentence."""
+        """The results of the checks so far. The message of the first failed check becomes the message of the
+        verdict.
+        """
         self.work = checks.acknowledged(0)
-        """The check that enough operations succeeded. ``run_workload`` sets it; a caller with better counts may too."""
+        """The result of the check that enough operations succeeded.
+
+        ``run_workload`` sets it. A caller that has more accurate counts may replace it.
+        """
         self.elapsed_s = 0.0
         """How long the workload ran."""
         self.is_stopped = False
@@ -119,7 +125,7 @@ class Experiment:
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
         self.crashes_seen_s: dict[str, float] = {}
-        """When a poll first found each crash, by its sentence."""
+        """Maps the description of each crash to the time at which a poll first detected it."""
 
     def clock(self) -> float:
         """Return the seconds since the workload began, excluding any time in which the testbed was suspended."""
@@ -209,9 +215,10 @@ class Experiment:
         self.work = checks.worked(self.events, counts[EventType.OK], counts[EventType.INVOKE])
 
     async def finish(self, after_reads: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Run the final phase. If a violation stopped the workload, pause every process instead, to preserve the data.
+        """Run the final phase: heal all faults, read all keys, and compare the nodes.
 
-        ``after_reads`` is the caller's own step before the nodes are compared. It is skipped if a key was unreadable.
+        If a violation has stopped the workload, pause every process instead, to preserve the data. ``after_reads`` is
+        an extra step of the caller that runs before the nodes are compared. It is skipped if a key was unreadable.
         """
         if self.is_stopped:
             await self._find_divergence()
@@ -261,7 +268,7 @@ class Experiment:
         return verdict
 
     def all_checks(self, own_checks: Sequence[Check]) -> list[Check]:
-        """Return the checks of the verdict, with the caller's own."""
+        """Return all checks that go into the verdict, including the caller's ``own_checks``."""
         system = self.target.system
         found = [
             *self.checks,

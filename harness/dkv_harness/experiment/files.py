@@ -42,10 +42,10 @@ T = TypeVar("T")
 class Manifest:
     """The contents of manifest.json: how, where and with which software a run was started.
 
-    ``network`` says what injects link faults: "kernel", or "hook" for the nodes' own fault hooks. ``versions`` has the
-    version of each program involved. ``again`` is the command that repeats the run, if not ``chaos --replay``. The
-    options of ``cluster`` stand among the other fields in the file. They and ``backups`` are kept here, and not in the
-    plan, because they do not affect what the seed draws.
+    ``network`` says what injects link faults: "kernel", or "hook" for the fault injection built into the nodes.
+    ``versions`` has the version of each program involved. ``again`` is the command that repeats the run, if that is not
+    ``chaos --replay``. In the file, the options of ``cluster`` are stored at the top level. These options and
+    ``backups`` are in the manifest instead of the plan, because they do not affect what is drawn from the seed.
     """
 
     versions: dict[str, str]
@@ -65,9 +65,12 @@ class Manifest:
     started_in: str | None = None
     """The working directory, if the user's node command or adapter may be relative to it."""
     flood: str | None = None
-    """The flood beside the clients, such as ``batches 256``."""
+    """The flood (background load of costly requests) that runs alongside the clients, such as ``batches 256``."""
     fingerprint: str = ""
-    """In a series, a digest of the programs under test, by which a kept verdict is known to be about the same."""
+    """For a run in a series of seeds, a hash of the programs under test.
+
+    It shows whether a stored verdict was obtained with the same programs.
+    """
 
 
 def new_manifest(

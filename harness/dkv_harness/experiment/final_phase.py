@@ -40,8 +40,9 @@ from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import perform
 
 BOUND_S = 20.0
-"""The time allowed from healing to equal data at all nodes, including a first write and a read of every key at every
-node. That takes five seconds on an idle machine.
+"""The time allowed from healing until all nodes have equal data.
+
+It includes a first write, and a read of every key at every node. That takes five seconds on an idle machine.
 """
 GOSSIP_BOUND_S = 75.0
 """The time allowed from healing until gossip converges. A node that was declared dead refutes that within a second or
@@ -49,17 +50,22 @@ two. The slow paths of Serf's ``local`` profile add up to 63 s: a node that fail
 that does not answer is given up after 18 s, and missed updates arrive with the state exchange, every 15 s.
 """
 GROUPS_BOUND_S = 120.0
-"""The longest time from healing until the Raft groups are at rest. Moves run one at a time, so the usual bound is
-extended up to this one while the shard table keeps changing.
+"""The maximum time allowed from healing until a sharded cluster has finished rebalancing its Raft groups.
+
+Moves run one at a time, so the usual time limit is extended up to this value while the shard table keeps changing.
 """
 MEND_BOUND_S = 60.0
-"""The time allowed from healing until every damaged node votes again. It rejoins and fetches its groups one by one."""
+"""The time allowed from healing until every node whose files were damaged is a voter again.
+
+Such a node has to rejoin, and fetches its Raft groups one by one.
+"""
 DRAINED_S = 60.0
-"""How long dkv keeps replicas off a node after a request to remove it has failed. If the plan changes the membership,
-step 5 waits this much longer.
+"""How long dkv avoids placing replicas on a node after a request to remove that node has failed.
+
+If the run's plan changes the membership, the final check of the replica placement waits this much longer.
 """
 LEAST_S = 2.0
-"""The minimum time for each step, even if the earlier steps used up the bound."""
+"""The minimum time that each step of the final phase gets, even if the earlier steps used up the time limit."""
 POLL_S = 0.1
 COMPARE_S = 0.5
 """The pause between two comparisons, each of which reads all data of all nodes."""
@@ -79,7 +85,10 @@ MUTATIONS = {
 
 
 class FinalPhase:
-    """Runs the steps that the module docstring lists. ``announce`` is called with a description as each step begins."""
+    """Runs the steps between an experiment's last fault and its verdict: heal, write, read, and compare the nodes.
+
+    The module docstring lists the steps. ``announce`` is called with a description as each step begins.
+    """
 
     def __init__(
         self, target: Target, plan: Plan, reads: NodeReads, observer: Observer, announce: Callable[[str], None]
@@ -99,9 +108,10 @@ class FinalPhase:
         self.has_read_all = False
 
     async def recover(self, keys: Collection[str], events: Sequence[Event]) -> list[Check]:
-        """Heal, write, wait for health and read everything (steps 1 to 4).
+        """Heal all faults, wait for a successful write and a healthy cluster, and read every key. Return the checks.
 
-        ``keys`` and ``events`` are the experiment's own collections, and grow during the call.
+        These are steps 1 to 4 of the module docstring. ``keys`` and ``events`` are the experiment's own collections,
+        and grow during the call.
         """
         self._announce("healing")
         await self._heal()
@@ -119,7 +129,10 @@ class FinalPhase:
         return [*mended, self._progress(first_write_s, unread, events), self._presence(events, from_s)]
 
     def _progress(self, first_write_s: float | None, unread: dict[str, list[str]], events: Sequence[Event]) -> Check:
-        """Check that writes and reads were served again. A violation is dated by the last one that was."""
+        """Check that the cluster served writes and reads again after healing.
+
+        The time of a violation is set to that of the last operation that was served.
+        """
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
         check = checks.progress(first_write_s, unread, self._bound_s, advice)
         if first_write_s is None:
@@ -143,13 +156,17 @@ class FinalPhase:
         return exactly_once.presence(events, finals, model, self._observer.invariants.leaders.values())
 
     async def wait_for(self, step: Awaitable[None]) -> None:
-        """Await a step of the caller's own, whose time the bounds of the later steps do not count."""
+        """Await an extra step of the caller. Its duration does not count against the time limits of the later steps."""
         began_s = self._clock()
         await step
         self._healing_s += self._clock() - began_s
 
     async def compare(self) -> list[Check]:
-        """Wait until the cluster is at rest, then check the placement, the digests and the voters (steps 5 and 6)."""
+        """Wait until the cluster is idle, then check the replica placement, and that all nodes have equal data and
+        voters.
+
+        These are steps 5 and 6 of the module docstring.
+        """
         self._announce("comparing the nodes")
         groups = [onsets.dated(check, self._healing_s) for check in await self._settle_groups()]
         last = await self._settle()
@@ -173,7 +190,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _heal(self) -> None:
-        """Undo whatever any fault may have left, in up to three attempts. The bounds count from here."""
+        """Remove all faults, in up to three attempts. The time limits of the later steps count from this call."""
         self._healing_s = self._clock()
         for attempts_left in (2, 1, 0):
             try:
@@ -189,7 +206,9 @@ class FinalPhase:
         return max(self._healing_s + self._bound_s, self._clock() + LEAST_S)
 
     async def _wait_write(self) -> float | None:
-        """Write until a write is acknowledged. Return the seconds that took, or None if the bound passed first."""
+        """Retry a write until it is acknowledged. Return the seconds that took, or None if the time limit
+        passed first.
+        """
         began = self._clock()
         f = MUTATIONS[self._plan.model]
         client = self._target.client(self._plan.timeout_s)
@@ -209,9 +228,10 @@ class FinalPhase:
         return None
 
     async def _wait_mended(self) -> list[Check]:
-        """Wait until every damaged node votes again. Return that check, or no check if no node was damaged.
+        """Wait until every node whose files were damaged is a voter again.
 
-        The bounds of the later steps count from the end of this wait.
+        Return a list with the result of that check, or an empty list if no node was damaged. The time limits of the
+        later steps count from the end of this wait.
         """
         damaged = self._world.damaged
         bound_s = max(MEND_BOUND_S, self._bound_s)
@@ -237,7 +257,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _forget_gone(self) -> None:
-        """Finish the removal of each node that was asked to leave and is no longer a voter, but whose reply was lost.
+        """Complete the removal of each node that was asked to leave and is no longer a voter, but never confirmed that.
 
         A node that is killed while it leaves restarts as a non-member, and exits at once.
         """
@@ -262,7 +282,7 @@ class FinalPhase:
         return left
 
     async def _settle_groups(self) -> list[Check]:
-        """Repeat the checks of a sharded cluster at rest until all hold or their bound is reached."""
+        """Repeat the final checks of a sharded cluster, such as replica placement, until all pass or the time is up."""
         system = self._target.shards
         found = list[Check]()
         may_drain = not set(self._plan.kinds).isdisjoint(chosen([Family.MEMBERS]))
@@ -287,7 +307,10 @@ class FinalPhase:
         return found
 
     async def _settle(self) -> Sequence[NodeSample]:
-        """Poll until all nodes rest at the same index or the deadline passes. Return the samples, with digests."""
+        """Poll until all nodes have applied the same log index and are idle, or until the deadline passes.
+
+        Return the last status samples, which include the digests of the nodes' data.
+        """
         give_up = self._give_up()
         while True:
             samples = await self._observer.poll(digests=True)
@@ -311,7 +334,11 @@ class FinalPhase:
             await asyncio.sleep(COMPARE_S)
 
     def _unequal_since_s(self, last: Sequence[NodeSample]) -> float:
-        """Return when digests first differed at one index, or else when the first node fell behind."""
+        """Return the time at which the nodes' data began to differ.
+
+        That is when digests first differed at the same log index or, if they never did, when the first node fell
+        behind.
+        """
         if diverged := self._observer.invariants.violations.get(PREFIX):
             return diverged.time_s or 0.0
         return self._observer.onsets.stalled_s(sample.node for sample in last)

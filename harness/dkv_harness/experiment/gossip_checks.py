@@ -19,11 +19,14 @@ OUTSIDERS = ("", "removed")
 SHOWN_MAX = 3
 
 Views = Mapping[str, Mapping[str, str]]
-"""For each node that was asked, the status of every member in its view."""
+"""For each queried node, the gossip status (such as alive) in which it sees every member."""
 
 
 def differences(samples: Sequence[NodeSample], views: Views) -> list[str]:
-    """Describe each error in the nodes' views. ``samples`` must be from the same moment as ``views``."""
+    """Describe each member that some node's gossip view shows in the wrong status.
+
+    ``samples`` are the nodes' actual states, and must be from the same moment as ``views``.
+    """
     running = {sample.node for sample in samples if sample.process != "dead"}
     present = [sample.node for sample in samples if sample.node in running and sample.role not in OUTSIDERS]
     found = []
@@ -43,7 +46,10 @@ def _missed(seer: str, name: str, view: Mapping[str, str]) -> str:
 
 
 def convergence(found: Sequence[str], after_s: float, bound_s: float) -> Check:
-    """Return the check for ``found``, the differences that remained ``after_s`` after everything was healed."""
+    """Return the result of the check "gossip converges". It fails if ``found`` is not empty.
+
+    ``found`` describes the errors that remained in the nodes' gossip views ``after_s`` after all faults were healed.
+    """
     if not found:
         return Check(name=NAME, validity=Validity.VALID, detail={"after_s": round(after_s, 1)})
     more = f" and {len(found) - SHOWN_MAX} more" if len(found) > SHOWN_MAX else ""

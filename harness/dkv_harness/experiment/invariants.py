@@ -35,16 +35,19 @@ DURABLE = "durable state"
 GONE = "committed entries are gone"
 STUCK = "this node has not caught up, although a majority has those entries"
 DIGESTS_MAX = 200_000
-"""The most digests that are remembered: nearly three hours' worth, for five nodes sampled four times a second."""
+"""The maximum number of data digests that are kept for comparison.
+
+It is enough for nearly three hours, with five nodes sampled four times a second.
+"""
 
 
 @dataclass
 class Invariants:
-    """Checks the samples of one Raft group as they arrive. ``groups`` has an instance for each further group.
+    """Checks Raft's safety properties on the status samples of one Raft group, as the samples arrive.
 
-    ``violations`` keeps the first violation of each kind. Without ``exact_terms`` (see ``Target``), election safety,
-    leader completeness and durable state are not checked. Without ``log_indexes`` no check is reported, and leaders are
-    only recorded.
+    ``groups`` has another instance for each further group of a sharded cluster. ``violations`` keeps the first
+    violation of each property. If ``exact_terms`` is false (see ``Target``), election safety, leader completeness and
+    durable state are not checked. If ``log_indexes`` is false, no check is reported, and the leaders are only recorded.
     """
 
     exact_terms: bool = True
@@ -56,7 +59,7 @@ class Invariants:
     The key is ``(term, 0)``. For a system that reports no terms it is ``(0, n)``, where ``n`` numbers the leaders.
     """
     leading: set[tuple[str, int]] = field(default_factory=set)
-    """The processes, as pairs of node and ``life`` (see ``feed``), whose latest sample had the role of leader."""
+    """The processes whose latest sample reported the role of leader, as (node, incarnation) pairs. See ``feed``."""
     elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
@@ -70,7 +73,7 @@ class Invariants:
     groups: dict[int, Invariants] = field(default_factory=dict)
 
     def feed(self, sample: NodeSample, life: int) -> None:
-        """Check one sample. ``life`` identifies the process that gave it, and changes when the node restarts."""
+        """Check one status sample. ``life`` is the incarnation of the node's process, and changes at each restart."""
         if not sample.role:
             return
         self.samples += 1
@@ -88,7 +91,10 @@ class Invariants:
             self.furthest = sample
 
     def finish(self, last: Sequence[NodeSample]) -> None:
-        """Check that no committed entry is gone. ``last`` samples every node after healing (see ``is_at_rest``)."""
+        """Run the final check that no committed log entry was lost.
+
+        ``last`` has a sample of every node, taken after healing when the cluster is idle (see ``is_at_rest``).
+        """
         if self.furthest is None:
             return
         holders = sum(sample.applied >= self.furthest.commit for sample in last)
@@ -229,9 +235,10 @@ class Invariants:
 
 
 def is_at_rest(samples: Sequence[NodeSample]) -> bool:
-    """Whether one poll shows no entry that is committed and has yet to be applied.
+    """Whether the samples of one poll show that every committed log entry has been applied.
 
-    A log grows without clients too, as long as a key or a lock has a time to live. Such an entry is not a lost one.
+    The log grows even without clients, as long as a key or a lock has a time to live. Without this test, an entry that
+    is just not applied yet could be mistaken for a lost one.
     """
     one_poll = Invariants()
     for sample in samples:

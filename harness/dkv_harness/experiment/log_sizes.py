@@ -1,8 +1,8 @@
 """``LogFollower`` records the sizes of the nodes' log files many times a second.
 
-From these sizes, ``report.logs`` works out when each line was written, by the run's clock. The logs' own timestamps
-would not do: many programs write none, and faults change the nodes' clocks. Only sizes are recorded, so a node that
-logs a lot costs the testbed nothing extra.
+From these sizes, ``report.logs`` computes when each line was written, on the run's clock. The logs' own timestamps are
+unsuitable: many programs write none, and faults change the nodes' clocks. Only sizes are recorded, so a node that logs
+a lot costs the testbed nothing extra.
 """
 
 from __future__ import annotations

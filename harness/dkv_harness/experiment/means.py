@@ -1,4 +1,7 @@
-"""``Means`` tells chaos runs and pytest which faults a system supports on this machine, and why it lacks the others."""
+"""``Means`` describes which faults can be injected into a system on this machine, and why the others cannot.
+
+Chaos runs and the pytest fixtures use it.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,12 @@ RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 
 @dataclass(frozen=True)
 class Means:
-    """The abilities (ways of injecting faults) that one system has on this machine.
+    """The ways of injecting faults (``Ability``) that are available for one system under test on this machine.
 
-    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses, and ``on_request`` the others.
-    ``reasons`` and ``limits`` both map a missing ability to the reason why it is missing. An entry in ``reasons`` makes
-    ``--faults everything`` an error, whereas an ability in ``limits`` is just skipped.
+    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses. Those in ``on_request`` are
+    used only if the user asks for them. ``reasons`` and ``limits`` both map a missing ability to the reason why it is
+    missing. An entry in ``reasons`` makes ``--faults everything`` an error, whereas an ability in ``limits`` is just
+    skipped.
     """
 
     adapter: type[Adapter] | None
@@ -71,13 +75,13 @@ class Means:
         return tuple(kind for kind in kinds if KINDS[kind].family is not Family.CORRUPTION)
 
     def without(self, ability: Ability, reason: str) -> Means:
-        """Return these means without an on-request ability that this machine lacks."""
+        """Return a copy in which the optional ``ability`` is marked as unavailable on this machine, for ``reason``."""
         return replace(self, on_request=self.on_request - {ability}, reasons={**self.reasons, ability: reason})
 
     def unavailable(self, faults: str | None, nodes: int, layout: Layout) -> dict[str, str]:
-        """Return the kinds that ``faults`` would select on a machine that lacks nothing, but not here.
+        """Return the kinds of faults that the text ``faults`` asks for, but that this machine cannot inject.
 
-        Each has its reason, which names the remedy.
+        Each kind is mapped to the reason, which also says how to make it available.
         """
         usual = self.adapter.abilities if self.adapter else frozenset(Ability)
         whole = replace(self, usual=usual, on_request=self.on_request.union(self.reasons), reasons={})
@@ -89,7 +93,9 @@ class Means:
         }
 
     def require(self, kind: str, what: str) -> None:
-        """Raise a UsageError that begins with ``what``, unless the system supports this kind of fault."""
+        """Raise UsageError if this kind of fault cannot be injected into the system. The message begins with
+        ``what``.
+        """
         if kind not in KINDS:
             raise UsageError(what)
         if missing := sorted(KINDS[kind].needs - self.usual - self.on_request):
@@ -130,10 +136,10 @@ def clocks_of(kinds: Iterable[str]) -> list[str]:
 
 
 def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[str, ...]:
-    """Remove the kinds that end a process, unless the user has ``named`` them. For a system that keeps nothing on disk.
+    """Return ``kinds`` without the faults that terminate a process, except for those that the user has ``named``.
 
-    Naming a family counts as naming its kinds, except for the families ``partition`` and ``messages``, in which only
-    some kinds kill a node.
+    This is for a system that keeps nothing on disk. Naming a family counts as naming all its kinds. The exceptions are
+    the families ``partition`` and ``messages``, in which only some kinds kill a node.
     """
     words = named - {Family.PARTITION, Family.MESSAGES}
     lasting = (Family.PAUSE, Family.SLOW)

@@ -1,8 +1,8 @@
-"""The ``Nemesis`` (Jepsen's term) carries out the faults of a plan, for chaos runs and pytest fixtures.
+"""The ``Nemesis`` (Jepsen's term) injects the faults of a plan, for chaos runs and pytest fixtures.
 
-It takes each fault through its ``LifeCycle`` at the planned times, and keeps one that has had no effect a little
-longer. A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
-continues.
+It injects, checks and heals each fault at the planned times (see ``LifeCycle``). A fault that has had no effect yet
+stays active a little longer. If a fault cannot be injected, because no node is free or the cluster refuses, it is
+recorded as having had no effect, and the run continues.
 
 Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
 """
@@ -30,11 +30,12 @@ from dkv_harness.systems.adapter import Role
 RECOVERY_TIMEOUT_S = 12.0
 """How long to wait for all nodes to restart and elect a leader after an outage. After that the plan continues."""
 FREE_NODE_TIMEOUT_S = 8.0
-"""How long to wait for a node that no other fault uses. Membership changes, and starts on a busy machine, take longer
-than planned.
+"""How long a fault waits for a node that no other fault is using.
+
+The wait is needed because membership changes, and node starts on a busy machine, take longer than planned.
 """
 OBSTACLE_TIMEOUT_S = 20.0
-"""How long a fault waits for the end of anything that it must not overlap: damage to files, or a membership change."""
+"""How long a fault waits for a conflicting condition to end: unrepaired file damage, or a membership change."""
 BOTH_LEAD_S = 1.0
 """How long a fault that waited for a failover stays active after it, so that clients reach both the old leader and the
 new one.
@@ -64,7 +65,7 @@ class Nemesis:
     active: dict[int, str] = field(default_factory=dict)
     skipped: set[int] = field(default_factory=set)
     _begun: dict[int, Kind] = field(default_factory=dict, init=False)
-    """The faults that are active or waiting for their turn, in the order in which they began."""
+    """The faults that are active or waiting to be injected, by fault number, in the order in which they began."""
 
     async def run(self, faults: Sequence[Fault]) -> None:
         """Run every fault at its planned time, and return when the last one is healed."""
@@ -130,10 +131,11 @@ class Nemesis:
             await asyncio.sleep(early_s)
 
     async def _until_failover(self, fault: Fault, injection: Injection) -> None:
-        """Wait until a node that the fault did not hit leads, if the fault has the parameter ``FAILOVER_S``.
+        """If the fault has the parameter ``FAILOVER_S``, wait until a node that the fault did not hit is the leader.
 
-        That parameter limits the wait. Returns at once if the other nodes report no roles, since no failover could be
-        seen. A witness beside a follower does not end the wait.
+        The value of that parameter limits the wait. Returns at once if the other nodes report no roles, since no
+        failover could be seen. A single node without a role, such as a witness, does not end the wait as long as
+        another node reports that it is a follower.
         """
         give_up = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0)
         has_waited = False
@@ -169,9 +171,10 @@ class Nemesis:
             return None
 
     async def _wait_unobstructed(self, kind: Kind, fault: Fault) -> str:
-        """Wait until the fault can start without overlapping damage to files or a change of voters, if it must not.
+        """Wait until no unrepaired file damage or change of voters conflicts with this fault.
 
-        Returns "" once it can start. After ``OBSTACLE_TIMEOUT_S``, returns a description of what is still in the way.
+        Returns "" once the fault can start. After ``OBSTACLE_TIMEOUT_S``, returns a description of the remaining
+        conflict.
         """
         give_up = self.clock() + OBSTACLE_TIMEOUT_S
         while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:

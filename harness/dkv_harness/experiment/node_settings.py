@@ -15,15 +15,26 @@ from dkv_harness.faults.plan.plan import Plan
 
 CONFIGURATION = "dkv.toml"
 TABLES = {"scrub_interval_s": "integrity"}
-"""The table of each setting that is not in ``[raft_options]``."""
+"""Maps a dkv setting to its table in the TOML configuration file. Unlisted settings go into ``[raft_options]``."""
 NEWEST_LIMIT = "journal_bytes"
-"""A node that knows this setting accepts all small limits. Older ones refuse some, and silently raise others."""
+"""The setting by which the testbed detects a dkv version that accepts very small size limits.
+
+A version that knows this setting accepts all the small limits that chaos runs use. Older versions refuse some of them,
+and silently raise others.
+"""
 PROBE_S = 60.0
-"""How long a node may take to refuse a setting. A wrapper such as ``uv run`` may have to install it first."""
+"""The timeout for a trial start of a node, which is expected to exit because of an unknown setting.
+
+It is long because a wrapper such as ``uv run`` may have to install dkv first.
+"""
 
 
 def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
-    """Return the plan's settings, and the small limits of its episodes if the nodes accept them."""
+    """Return the dkv settings for a run of this plan.
+
+    If the plan has episodes (steps that interrupt Raft activities), their small size limits are added, provided that
+    the nodes' version accepts them.
+    """
     limits = plan.episodes.limits if plan.episodes else {}
     if limits and node_command is not None and not accepts_small_limits(node_command):
         limits = {}
@@ -32,9 +43,11 @@ def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
 
 @cache
 def accepts_small_limits(node_command: str) -> bool:
-    """Start a node with an unknown setting. Every version refuses that with a list of the settings that it knows.
+    """Whether the dkv version that ``node_command`` starts accepts very small size limits.
 
-    The data directory is a file, so that no node starts even if a wrapper replaces the configuration with its own.
+    To find out, a node is started with an unknown setting. Every version refuses that, and lists the settings that it
+    knows. The data directory is given as a plain file, so that no node starts even if a wrapper replaces the
+    configuration with its own.
     """
     with tempfile.TemporaryDirectory() as folder:
         command = configured(Path(folder), node_command, {"unknown": 0})

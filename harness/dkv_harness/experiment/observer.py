@@ -1,6 +1,6 @@
 """The ``Observer`` of an ``Experiment`` takes a sample of every node's status four times a second.
 
-The samples go to nodes.jsonl and to the ``Invariants``. Faults choose their nodes from the survey.
+The samples go to nodes.jsonl and to the ``Invariants``. Faults use the latest status to choose their target nodes.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ class OnlineChecker(Protocol):
 
 @dataclass
 class SubprocessChecker:
-    """The ``OnlineChecker`` of real runs. Its process is that of ``checker_process``."""
+    """The ``OnlineChecker`` used in real runs. It checks the history in a child process (see ``checker_process``)."""
 
     promise: str = Promise.LINEARIZABLE
     violated: asyncio.Event = field(default_factory=asyncio.Event)

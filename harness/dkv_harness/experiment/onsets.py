@@ -1,6 +1,6 @@
-"""Dates the violations of the final phase by their *onset*: the last moment at which all was still seen to be well.
+"""Computes the *onset* of a violation that the final checks find: the last moment at which all looked correct.
 
-Such a violation is declared when a timeout ends, which may be a minute after its cause. The reports show the faults,
+Such a violation is declared when a timeout expires, which may be a minute after its cause. The reports show the faults,
 operations and log lines around a check's time, so that time must be the onset. No I/O.
 """
 
@@ -18,7 +18,10 @@ from dkv_harness.report.evidence import ONSET, STALLED
 
 
 def dated(check: Check, onset_s: float, nodes: Sequence[str] = ()) -> Check:
-    """Return a violation with its onset as its time, and any other check unchanged. ``nodes`` have stopped serving."""
+    """If ``check`` is violated, return it with its time set to ``onset_s``, when the problem began.
+
+    Any other check is returned unchanged. ``nodes`` names the nodes that have stopped serving.
+    """
     if check.validity is not Validity.INVALID:
         return check
     detail = check.detail | {ONSET: round(onset_s, 3)}
@@ -32,21 +35,28 @@ def last_write_s(events: Iterable[Event]) -> float:
 
 
 def last_served_s(events: Iterable[Event], node: str | None, keys: Iterable[str]) -> float:
-    """Return when ``node``, or with None any node, last answered a read of one of the keys."""
+    """Return the last time at which ``node`` answered a read of one of ``keys``. If ``node`` is None, any
+    node counts.
+    """
     wanted = set(keys)
     reads = (each for each in events if each.type is EventType.OK and only_reads(each) and node in (None, each.node))
     return max((each.time_s for each in reads if each.key is None or each.key in wanted), default=0.0)
 
 
 class Onsets:
-    """Remembers from the polls when each node last applied an entry, and when its voters were last right."""
+    """Tracks from status polls when each node last applied an entry, and when its list of voters was last correct."""
 
     def __init__(self) -> None:
         self._furthest: dict[str, NodeSample] = {}
         self.voters_last_right_s: dict[tuple[int, str], float] = {}
-        """By group and node: when it last named its leader's voters, or its log was too short to have them."""
+        """For each (group, node), the last time at which the node's list of voters was correct.
+
+        It is correct if it equals the leader's list, or if the node's log is still too short to contain that list.
+        """
         self._voters: dict[int, tuple[set[str], int]] = {}
-        """By group: the leader's voters, and its last index when it was first seen with them."""
+        """For each Raft group: the leader's voters, and the leader's last log index when these voters were
+        first seen.
+        """
 
     def feed(self, samples: Sequence[NodeSample]) -> None:
         for sample in samples:

@@ -1,6 +1,7 @@
-"""Counts the rare states of replication and storage that dkv's nodes report, in their status and their logs. No I/O.
+"""Counts how often dkv's nodes reached rare replication and storage states, from their status and logs. No I/O.
 
-A run that never reaches such a state says nothing about the code for it, so the summary names those that were missed.
+A run that never reaches such a state has not tested the code that handles it, so the summary lists the states that were
+not reached.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ IN_LOG = {
 
 
 class StatusCounts:
-    """The highest counts that each process has reported. What it counts between the last poll and its end is lost."""
+    """Keeps the highest value of each rare-state counter that each node process has reported in its status.
+
+    Increments between the last poll and the exit of a process are lost.
+    """
 
     def __init__(self) -> None:
         self._highest: dict[tuple[str, int, str], int] = {}

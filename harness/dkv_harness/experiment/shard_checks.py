@@ -29,7 +29,10 @@ Replicas = Mapping[int, Mapping[str, ReplicaSample]]
 
 @dataclass
 class Epochs:
-    """Checks that all copies of the table agree on a slot's group in each epoch, and that epochs never fall."""
+    """Checks the epochs in the nodes' shard tables. An epoch is a counter that grows whenever a slot of keys moves.
+
+    All nodes must agree on which Raft group owns a slot in a given epoch, and an epoch must never decrease.
+    """
 
     violation: Check | None = None
     first: Table | None = None

@@ -1,4 +1,7 @@
-"""A ``Target`` is the system under test with all that an ``Experiment`` can do to it; ``build`` makes one by name."""
+"""A ``Target`` bundles the system under test with the interfaces that an ``Experiment`` uses to act on it.
+
+``build`` creates one from the system's name.
+"""
 
 from __future__ import annotations
 
@@ -82,14 +85,20 @@ class Target:
     kernel: Kernel | None = None
     default_clients: Callable[[], DefaultClients] | None = None
     rough_client: Callable[[float, str], Client] | None = None
-    """Makes a client of the workload that is a rough caller, from a timeout in seconds and a seed."""
+    """Creates a workload client that uses plain HTTP and deliberately breaks connections off.
+
+    Its arguments are a timeout in seconds and a random seed.
+    """
     leases: Leases | None = None
     own_system: AdaptedSystem | None = None
-    """The same object as ``system``, if its adapter is the user's own. The verdict then suggests adapter settings."""
+    """The same object as ``system`` if the user wrote the system's adapter, and otherwise None.
+
+    If it is set, the verdict suggests adapter settings that may explain a violation.
+    """
     for_workload: Callable[[Client], Client] = lambda client: client
     """Wraps one of the system's clients for the workload. The clients from ``client_at`` are wrapped already."""
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
-    """Registers a callback that is told periodically what a slow start is waiting for."""
+    """Registers a callback that, during a slow start, periodically receives a text saying what the start waits for."""
     promise: str = Promise.LINEARIZABLE
     """The consistency level that the history is checked against."""
     log_indexes: bool = True
@@ -124,9 +133,9 @@ class Target:
 def set_up(
     spec: ClusterSpec, pair: Pair, out: Path, *, kernel: KernelNetwork | None = None, **manifest: Any
 ) -> tuple[Target, RunFiles]:
-    """Open a run's directory ``out``, and make the cluster for its plan in it, not yet started. Raises HarnessError.
+    """Open the run directory ``out``, and create in it the cluster for the plan in ``pair``, without starting it.
 
-    ``manifest`` has the fields of the manifest that only the caller knows.
+    ``manifest`` has the fields of the manifest that only the caller knows. Raises HarnessError.
     """
     plan, operations = pair
     files = RunFiles(out, new_manifest(plan, spec, **manifest), plan, operations)
@@ -205,7 +214,7 @@ def _obstacle(workload: Workload, adapter: type[Adapter], name: str = "") -> str
 
 
 def workloads_of(adapter: type[Adapter] | None) -> list[str]:
-    """Return the workloads that an adapter's system can run, or with None those of dkv."""
+    """Return the names of the workloads that the adapter's system can run. If ``adapter`` is None, return dkv's."""
     if adapter is None:
         return [*WORKLOADS]
     return [name for name, workload in WORKLOADS.items() if not _obstacle(workload, adapter)]
@@ -220,7 +229,10 @@ def lacking(adapter: type[Adapter], workload: str) -> set[str]:
 
 
 def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
-    """Return the consistency level to check: the one ``asked`` for, or else the adapter's. Raises UsageError."""
+    """Return the consistency level to check: ``asked`` if the user named one, or else the adapter's default.
+
+    Raises UsageError if the level does not suit the workload.
+    """
     if not WORKLOADS[workload].has_isolation:
         if asked is not None:
             names = [name for name, each in WORKLOADS.items() if each.has_isolation]

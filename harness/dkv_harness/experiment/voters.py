@@ -28,10 +28,10 @@ Replicas = dict[str, NodeSample | ReplicaSample]
 
 
 def equal_voters(samples: Sequence[NodeSample], onsets: Onsets) -> list[Check]:
-    """Check one poll of the healed cluster. A system that reports no voters gets no check.
+    """Check that the nodes of the healed cluster agree on the list of voters, given the samples of one poll.
 
-    ``onsets`` knows from earlier polls when a node's voters were last right. That becomes the time of a violation, so
-    that the report shows the events around its cause.
+    The result is empty for a system that reports no voters. ``onsets`` has the last time at which each node's list was
+    correct. That becomes the time of a violation, so that the report shows the events around its cause.
     """
     if not any(sample.voters for sample in samples):
         return []
@@ -49,7 +49,7 @@ def equal_voters(samples: Sequence[NodeSample], onsets: Onsets) -> list[Check]:
 
 
 def _pairs_with_same_log(replicas: Replicas) -> Iterator[tuple[str, str]]:
-    """Yield the names of each leader and each other node that have applied their whole logs, to the same index."""
+    """Yield (leader, follower) for each pair of nodes whose logs end at the same index and are fully applied."""
     caught_up = {node: replica for node, replica in replicas.items() if _has_applied_whole_log(replica)}
     for leader, follower in permutations(caught_up, 2):
         if caught_up[leader].role == "leader" and caught_up[leader].last == caught_up[follower].last:

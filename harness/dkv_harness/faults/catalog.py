@@ -118,24 +118,30 @@ _KINDS: tuple[type[Kind], ...] = (
     shards.KillInMove,
 )
 UNLISTED = {fault.name: fault for fault in SIMPLE_FAULTS if all(kind.name != fault.name for kind in _KINDS)}
-"""The simple faults that have no kind above. Each gets one that must be named, so that no seed's plan changes."""
+"""The simple faults (``SIMPLE_FAULTS``) for which ``_KINDS`` has no kind of chaos fault.
+
+A kind is generated for each of them. It is used only if ``--faults`` names it, so that adding a simple fault does not
+change the plan of any existing seed.
+"""
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in (*_KINDS, *map(slow.kind_of, UNLISTED.values()))}
 ALL = "all"
-"""The word of ``--faults`` that selects the faults that a system gets by default."""
+"""The value of ``--faults`` that selects the default faults for the system under test."""
 EVERYTHING = "everything"
-"""The word that adds the faults that a system gets only on request."""
+"""The value of ``--faults`` that selects the default faults, and also those that are otherwise used only on request."""
 NONE = "none"
 ISOLATE = "isolate"
-"""The fault's name as a command. It selects the kinds that isolate a leader and a follower."""
+"""A value of ``--faults``, named after the command ``isolate``. It selects isolating a leader and a follower."""
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
-"""The families that ``all`` never includes, whatever the system."""
+"""The fault families that ``--faults all`` never includes, for any system."""
 ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
-"""The only families that may use a system's on-request abilities, which are those that ``all`` does not use. All other
-families behave the same with and without these abilities.
+"""The only fault families that may use a system's optional injection mechanisms, which ``--faults all`` omits.
+
+All other families behave the same whether or not these mechanisms are available.
 """
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name, *UNLISTED})
-"""The kinds that no family, ``all`` or ``everything`` selects, so they must be named. Two are special cases of
-``kill``, and ``add-group`` cannot be undone.
+"""The kinds of faults that are used only if ``--faults`` names them, never via a family, ``all`` or ``everything``.
+
+Killing a follower and killing the leader are special cases of ``kill``, and ``add-group`` cannot be undone.
 """
 
 

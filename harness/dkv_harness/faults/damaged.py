@@ -15,10 +15,10 @@ from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.survey.survey import claimant_among
 
 VOTING = ("leader", "follower", "member")
-"""The roles in which a node votes under its current identity."""
+"""The roles that a node reports when it is a voting member under its current identity."""
 
 Groups = Mapping[int, Mapping[str, NodeSample | ReplicaSample]]
-"""The state of each replica as its node reports it, by group and by node. Nodes that do not answer are absent."""
+"""The status of each replica, by Raft group and then by node. Nodes that do not answer are absent."""
 
 
 @dataclass
@@ -35,7 +35,7 @@ class Damaged:
 
     @property
     def counted(self) -> set[str]:
-        """The nodes that count as damaged now: no majority may rely on their files."""
+        """The nodes that currently count as having damaged files. No majority may rely on their data."""
         return set(self.unmended if self.is_checked else self.hit)
 
     def note(self, name: str, what: str, at_s: float, samples: Iterable[NodeSample]) -> None:
@@ -46,14 +46,16 @@ class Damaged:
         self.unmended[name] = Unmended(what, at_s, commits)
 
     def see(self, samples: Mapping[str, NodeSample], at_s: float) -> None:
-        """Forget the nodes that are repaired or no longer members, according to a poll that began at ``at_s``."""
+        """Stop tracking the damaged nodes that are repaired or no longer members, given a poll that began at
+        ``at_s``.
+        """
         groups = by_group(samples.values())
         for name, unmended in list(self.unmended.items()):
             if at_s > unmended.at_s and (name not in samples or self._is_mended(samples[name], unmended, groups)):
                 del self.unmended[name]
 
     def allowed(self, wanted: Sequence[str], samples: Mapping[str, NodeSample], leaving: Collection[str]) -> list[str]:
-        """Return those of ``wanted`` that may be damaged now.
+        """Return the nodes in ``wanted`` whose files may be damaged now without endangering any group's majority.
 
         The nodes in ``leaving`` may lose their votes at any moment, so they are neither chosen nor counted as voters.
         """

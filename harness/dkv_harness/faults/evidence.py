@@ -36,13 +36,16 @@ _EFFECTS = {
     "duplicate": "doubled",
     "reorder": "overtaken",
 }
-"""For each field of a ``Shape``, the name under which a fault hook counts the messages that it has affected."""
+"""Maps each field of a link fault (``Shape``) to the name of the node's counter of the messages that it affected."""
 
 Counts = Mapping[Link, int]
 
 
 def any_of(found: Iterable[bool | None]) -> bool | None:
-    """Return True if any effect was seen, False if none can have been missed, and otherwise None."""
+    """Combine several observations of whether a fault had an effect, where None means unknown.
+
+    Return True if any is True, False if all are False, and otherwise None.
+    """
     results = set(found)
     if True in results:
         return True
@@ -53,16 +56,17 @@ def any_of(found: Iterable[bool | None]) -> bool | None:
 
 
 async def watch_cuts(world: World, links: Collection[Link]) -> Evidence:
-    """Return the evidence that a cut has stopped traffic on these links."""
+    """Return an async function that reports whether a cut has stopped any traffic on these links since this call."""
     if world.kernel is not None:
         return await _watch_network(partial(world.kernel.dropped, links))
     return await _watch_hooks(world, links, {"send held"})
 
 
 async def watch_links(world: World, links: Collection[Link], *shapes: Shape) -> Evidence:
-    """Return the evidence that one of ``shapes`` has affected traffic on these links.
+    """Return an async function that reports whether the link faults ``shapes`` have affected traffic on these links.
 
-    A fault hook counts each effect by itself, so that another fault's delay is no evidence of a loss.
+    dkv's nodes count each type of effect separately. So a delay that another fault causes is not mistaken for evidence
+    of a loss.
     """
     relayed = world.packet_effects
     if relayed is not None and (world.hooks is None or any(CLIENTS in link for link in links)):
@@ -83,7 +87,7 @@ async def watch_links(world: World, links: Collection[Link], *shapes: Shape) -> 
 
 
 def effects_of(shape: Shape) -> set[str]:
-    """Return the effects that a shape can have, such as ``delayed`` or ``Vote lost``."""
+    """Return the names of the effects that a link fault can have on messages, such as ``delayed`` or ``Vote lost``."""
     common = {effect for field, effect in _EFFECTS.items() if getattr(shape, field)}
     return common | {f"{kind} {effect}" for kind, own in shape.messages.items() for effect in effects_of(own)}
 
@@ -98,7 +102,11 @@ async def _watch_network(count: Callable[[], Awaitable[Counts]]) -> Evidence:
 
 
 async def _watch_hooks(world: World, ends: Collection[Link], effects: Collection[str]) -> Evidence:
-    """``ends`` are pairs of the node that counts and its peer. A node counts from 0 again after a restart."""
+    """Return an async function that reports whether the nodes' counters of ``effects`` have grown since this call.
+
+    Each link in ``ends`` is a pair of the node that counts and its peer. A node's counters restart at 0 when the node
+    restarts.
+    """
 
     async def count() -> Counts:
         states = await _hook_states(world, {node for node, _ in ends})
@@ -123,7 +131,10 @@ async def _watch_hooks(world: World, ends: Collection[Link], effects: Collection
 
 
 async def _hook_states(world: World, names: Collection[str]) -> dict[str, Mapping[str, Any]]:
-    """Return the fault port's state of each node that answers. Paused nodes are not asked, to save their timeout."""
+    """Query the fault injection port of each named node, and return the states of the nodes that answer.
+
+    Paused nodes are skipped, to avoid waiting for their timeout.
+    """
     states: dict[str, Mapping[str, Any]] = {}
 
     async def ask(name: str) -> None:
@@ -139,13 +150,13 @@ async def _hook_states(world: World, names: Collection[str]) -> dict[str, Mappin
 
 
 async def all_are(process: str, world: World, names: Sequence[str]) -> bool:
-    """Whether the processes of all these nodes are "dead", or "paused", now."""
+    """Whether the processes of all named nodes are currently in the state ``process``, such as "dead" or "paused"."""
     samples = (await world.system.survey()).samples
     return bool(names) and all(name in samples and samples[name].process == process for name in names)
 
 
 async def watch_cpus(world: World, names: Sequence[str]) -> Evidence:
-    """Return the evidence that throttling has stopped one of these nodes for some time."""
+    """Return an async function that reports whether CPU throttling has stopped any of these nodes since this call."""
     before_s = await world.system.throttled_s()
 
     async def has_grown() -> bool:
@@ -179,13 +190,20 @@ async def _disk_was_hit(world: World, name: str, faults: Mapping[str, Any]) -> b
 
 
 async def _refuses_writes(world: World, name: str) -> bool:
-    """A node that sees no free space refuses writes before they reach its disk, which then counts no failure."""
+    """Whether the node's status reports a disk problem, which makes it refuse writes.
+
+    A node that sees no free space refuses writes before they reach its disk, so the disk counts no failed operation.
+    """
     status = (await world.system.survey()).statuses.get(name)
     return status is not None and any(trouble.check == "disk" for trouble in status.troubles)
 
 
 async def watch_clocks(world: World, names: Sequence[str], which: str, setting: Mapping[str, float]) -> Evidence:
-    """Return the evidence that the clock ``which`` of all these nodes has the ``rate`` or has made the ``jump_s``."""
+    """Return an async function that reports whether a clock fault has taken effect on all of these nodes.
+
+    ``which`` names the clock. ``setting`` has the ``rate`` at which it must run, or the ``jump_s`` that it must have
+    made.
+    """
     before = {name: await _clock_state(world, name, which) for name in names}
 
     async def has_changed(name: str) -> bool:
@@ -202,7 +220,10 @@ async def watch_clocks(world: World, names: Sequence[str], which: str, setting: 
 
 
 async def _clock_state(world: World, name: str, which: str) -> Mapping[str, float]:
-    """Wait for a node that is starting. Raises Refused if it is not running."""
+    """Return the fault state (rate and offset) of the clock ``which`` of the node ``name``.
+
+    If the node is still starting, wait until it answers. Raises Refused if it is not running.
+    """
     clock: dict[str, float] = {}
 
     async def ask(node: str) -> None:

@@ -1,10 +1,10 @@
-"""``Fault``, one planned fault as data, and ``Kind``, the interface of every kind of fault.
+"""Defines ``Fault``, the data of one planned fault, and ``Kind``, the interface of every kind of fault.
 
 A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles (such as "leader",
 "follower" or "any") or names of nodes. A role is resolved to nodes only when the fault is injected.
 
-Invariant: a plan holds nothing that depends on how the run went. What does depend on it, such as which nodes
-were hit and when, goes into faults.jsonl.
+Invariant: a plan holds nothing that depends on how the run went. Such facts, for example which nodes were hit and when,
+are recorded in faults.jsonl instead.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ FAILOVER_S = "failover_s"
 node leads. The parameter's value limits that wait, in seconds from the fault's planned start.
 """
 UNTIL_SERVED = "until_served"
-"""The parameter of a fault that is healed only after the liveness check."""
+"""The name of a fault parameter. Such a fault stays active until a check has shown whether the other nodes serve."""
 
 
 Evidence = Callable[[], Awaitable[bool | None]]
@@ -63,7 +63,10 @@ Evidence = Callable[[], Awaitable[bool | None]]
 
 @contextmanager
 def if_interrupted(detail: str) -> Iterator[None]:
-    """Give a fault this detail if the run stops within the block, before ``inject`` has returned one."""
+    """If the ``with`` block is cancelled, attach the description ``detail`` to the cancellation.
+
+    The fault's record then has a description even though the run stopped before ``inject`` could return one.
+    """
     try:
         yield
     except asyncio.CancelledError as interruption:
@@ -93,7 +96,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A fault as a kind draws it, before the plan gives it a number and a start time."""
+    """The randomly drawn parameters of a fault, before the plan gives it a number and a start time."""
 
     duration_s: float
     targets: tuple[str, ...] = ()
@@ -102,7 +105,10 @@ class Draft:
 
 @dataclass(frozen=True, slots=True)
 class ClusterShape:
-    """All that a draw may know of the cluster. ``spare`` is the number of voters that it can lose and still write."""
+    """The facts about a cluster that may be used when a fault's parameters are drawn.
+
+    ``spare`` is the number of voters that the cluster can lose and still accept writes.
+    """
 
     nodes: int
 
@@ -124,9 +130,13 @@ class Injection:
     facts: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     at_s: float = 0.0
     evidence: Evidence | None = None
-    """For a fault that is still active: how to look for its effect."""
+    """A function that checks whether the fault has had an effect. It is set if the fault stays active after
+    injection.
+    """
     was_felt: bool | None = None
-    """For a fault that has done all its work during the injection: whether an effect was seen."""
+    """Whether the fault had an observed effect. It is set if the fault is already complete when it has been
+    injected.
+    """
     torn: tuple[str, ...] = ()
     """The nodes at which a power loss has torn a write."""
 
@@ -142,13 +152,17 @@ class Kind(ABC):
     needs: ClassVar[frozenset[Ability]]
     nodes_min: ClassVar[int] = 1
     claims: ClassVar[bool] = True
-    """Whether the fault reserves its nodes until it is healed. No other fault with ``claims`` is injected into them."""
+    """Whether the fault reserves its nodes until it is healed. No other reserving fault is injected into
+    those nodes.
+    """
     changes_voters: ClassVar[bool] = False
     """Whether a Raft group may have fewer voters during the fault, so that damaged nodes might not be a minority."""
 
     @property
     def awaits_join(self) -> bool:
-        """Whether the cluster is whole again only when a node has joined, which takes longer than a plan foresees."""
+        """Whether recovery from this fault needs a node to join the cluster, which takes longer than a plan
+        allows for.
+        """
         return self.changes_voters or self.family is Family.CORRUPTION
 
     def excludes(self, other: Kind) -> bool:
@@ -163,9 +177,10 @@ class Kind(ABC):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft: ...
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """Return the variant of a draft for this turn of a budget. Consecutive turns go through all variants.
+        """Return the variant of the drawn fault for its ``turn``-th use under ``chaos --budget``.
 
-        New targets belong here, because a change to ``draw`` would change the plan of every seed.
+        Consecutive values of ``turn`` go through all variants. Add new targets here rather than in ``draw``, because a
+        change to ``draw`` would change the plan of every seed.
         """
         return draft
 
@@ -183,8 +198,8 @@ class Kind(ABC):
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         """Return whether the fault has had an effect, or None if that is unknown. Called just before ``heal``.
 
-        Only on True is the fault recorded as having fired. Being configured is not enough: a rule that no packet has
-        matched has had no effect.
+        The fault is recorded as effective ("fired") only if the result is True. Merely being configured is not enough:
+        a firewall rule that no packet has matched has had no effect.
         """
         return await injection.evidence() if injection.evidence else injection.was_felt
 

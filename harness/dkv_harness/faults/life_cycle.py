@@ -1,9 +1,9 @@
-"""``LifeCycle`` takes one fault through its phases: it is injected, probed and healed, and each phase is recorded.
+"""``LifeCycle`` injects one fault, checks that it had an effect, and heals it, and records each of these phases.
 
-The faults of a plan, of a test's ``with`` blocks and of episodes all go through it. Their callers decide only what is
-done, and when.
+It is used for the faults of a chaos plan, of a test's ``with`` blocks, and of chaos episodes. The callers decide only
+what is done, and when.
 
-Invariant: a fault is recorded as fired only if its ``Evidence`` has shown an effect.
+Invariant: a fault is recorded as effective ("fired") only if its ``Evidence`` has shown an effect.
 """
 
 from __future__ import annotations
@@ -17,13 +17,19 @@ from dkv_harness.faults.fault import Evidence, Injection
 from dkv_harness.history.records import FaultRecord, Phase
 
 HOLD_S = 1.5
-"""How much longer chaos keeps a fault that has had no effect yet. Even an idle link carries a ping in that time."""
+"""How much longer a chaos run keeps a fault active if it has had no effect yet.
+
+Even an idle link carries a ping within that time.
+"""
 POLL_S = 0.05
 
 
 @dataclass
 class LifeCycle:
-    """The fault ``number`` of a run. ``clock`` is the run's clock, and ``record`` gets the lines of faults.jsonl."""
+    """Tracks and records the phases (injection, check for an effect, healing) of the fault ``number`` of a run.
+
+    ``clock`` is the run's clock, and ``record`` receives the lines of faults.jsonl.
+    """
 
     number: int
     kind: str
@@ -35,7 +41,10 @@ class LifeCycle:
     _why_unknown: str = field(default="", init=False)
 
     async def inject(self, nodes: tuple[str, ...], injecting: Awaitable[Injection]) -> Injection:
-        """Await the injection into ``nodes``. If it fails, the fault has not fired, and the error is raised again."""
+        """Await ``injecting``, which injects the fault into ``nodes``, and record the injection.
+
+        If it fails, the fault is recorded as having had no effect, and the error is raised again.
+        """
         began_s = self.clock()
         self.injection = Injection(nodes)
         try:
@@ -52,7 +61,7 @@ class LifeCycle:
         return self.injection
 
     def note_injected(self, injection: Injection) -> None:
-        """Record an injection that the caller makes itself, together with those of other faults."""
+        """Record an injection that the caller performs itself, because it injects several faults in one operation."""
         self.injection = injection
         self._record(Phase.INJECT, self.clock())
 
@@ -61,7 +70,10 @@ class LifeCycle:
         self._record(Phase.INJECT, self.clock(), fired=False, detail=reason)
 
     async def look(self, evidence: Evidence) -> bool:
-        """Look for an effect, and remember one. Call this before anything that erases evidence, such as a restart."""
+        """Check whether the fault has had an effect, and return the result. Once an effect is seen, it is remembered.
+
+        Call this before anything that erases the evidence, such as a restart.
+        """
         if not self.fired:
             try:
                 self.fired = await evidence()
@@ -72,7 +84,7 @@ class LifeCycle:
         return bool(self.fired)
 
     async def probe(self, evidence: Evidence, *, hold_s: float) -> bool:
-        """Wait at most ``hold_s`` for an effect. Record and return whether the fault has fired."""
+        """Wait at most ``hold_s`` for the fault to have an effect. Record and return whether it had one."""
         began_s = self.clock()
         while not await self.look(evidence) and self.clock() < began_s + hold_s:  # noqa: ASYNC110 - nodes are polled
             await asyncio.sleep(POLL_S)

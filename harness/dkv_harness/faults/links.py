@@ -17,7 +17,7 @@ K = TypeVar("K")
 
 
 def combine(first: Shape, second: Shape) -> Shape:
-    """Return the shape of a link to which both shapes apply."""
+    """Combine two link degradations (``Shape``: delay, loss and so on) into the one that results if both apply."""
     rates = [rate for rate in (first.rate_bytes_s, second.rate_bytes_s) if rate is not None]
     return Shape(
         delay_s=first.delay_s + second.delay_s,
@@ -42,9 +42,9 @@ def _either(one: float, other: float) -> float:
 
 @dataclass
 class Links:
-    """The cuts and shapes of all active faults, by fault number.
+    """Tracks the link cuts and degradations (``Shape``) of all active faults, by fault number, and applies their union.
 
-    ``network`` is None for a system whose links cannot be broken; no link fault is planned for such a system.
+    ``network`` is None for a system whose links cannot be faulted. No link fault is planned for such a system.
     """
 
     network: Network | None
@@ -58,7 +58,9 @@ class Links:
         await self._tell("cut" if links else "heal", links or former)
 
     async def shape(self, fault: int, shapes: Mapping[Link, Shape]) -> None:
-        """Shape these links for this fault, in place of its earlier shapes."""
+        """Apply the link degradations ``shapes`` for the fault with this number, replacing that fault's
+        earlier ones.
+        """
         former = self.shapes.get(fault, ())
         self.shapes[fault] = dict(shapes)
         await self._tell("slow" if shapes else "heal", shapes or former)
@@ -69,7 +71,7 @@ class Links:
             await self._tell("heal", former)
 
     async def tell_again(self) -> None:
-        """Send the cuts and shapes again, for a node whose fault hook has forgotten or missed them."""
+        """Send all link faults to the network again, for a node that has lost them in a restart or has missed them."""
         await self._tell("", ())
 
     async def heal(self) -> None:
@@ -89,7 +91,10 @@ class Links:
         return reduce(overlaid, self.shapes.values(), dict[Link, Shape]())
 
     async def _tell(self, verb: str, changed: Collection[Link]) -> None:
-        """Give the network the whole state, as an act on the ends of the ``changed`` links if there are any."""
+        """Send the combined state of all link faults to the network.
+
+        If ``changed`` is not empty, this is logged as the action ``verb`` on the nodes at the ends of these links.
+        """
         assert self.network is not None or not changed, "a fault of links was planned for a system without a network"
         if self.network is not None:
             names = sorted({name for link in changed for name in link} - {CLIENTS})

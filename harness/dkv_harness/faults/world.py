@@ -1,9 +1,11 @@
-"""``World`` is what faults act on: the system under test, its links, fault hooks, disks and members.
+"""``World`` bundles everything that faults act on: the system under test, its links, fault hooks, disks and members.
 
-A fault hook is code inside a dkv node that injects faults on request. It is controlled through the node's fault port.
+A fault hook is code inside a dkv node that injects faults on request. It is controlled through the node's fault
+injection port.
 
-``World`` also holds the latest ``Survey`` of the cluster, which ``resolve`` uses to turn a fault's roles, such as
-"leader", into nodes. That role means the claimant: a leader that is cut off is still worth a fault.
+``World`` also holds the cluster's latest status (``Survey``), which ``resolve`` uses to turn a fault's roles into
+nodes. The role "leader" means the node that claims to lead, even without a majority, because a leader that is cut off
+is still a useful target.
 """
 
 from __future__ import annotations
@@ -37,11 +39,11 @@ GROUP_LEADER = "group-leader"
 
 
 def resolve(roles: Sequence[str], survey: Survey, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
-    """Choose a distinct node for each role, in order, from the nodes that are not in ``taken``.
+    """Choose a distinct node for each of a fault's target roles, in order, from the nodes that are not in ``taken``.
 
-    "all" selects every free node, and fewer nodes are returned if the free ones run out. If no free node has a role (no
-    leader is known, or another fault has reserved it), any free node is chosen, so that a plan does the same amount of
-    harm in every run. The function is pure, and is called when a fault is injected.
+    The role "all" selects every free node. Fewer nodes are returned if the free ones run out. If no free node has a
+    role, because no leader is known or another fault has reserved it, any free node is chosen. A plan thus injects the
+    same number of faults in every run. The function is pure, and is called when a fault is injected.
     """
     free = [name for name in survey.names if name not in taken]
     if "all" in roles:
@@ -67,8 +69,9 @@ def _pick(role: str, able: Sequence[str], survey: Survey, rng: random.Random) ->
 
 
 SEEN_S = 3.0
-"""How long ``seen_since`` waits for a new observation. The observer polls up to four times a second, and a paused node
-delays a poll by one second.
+"""How long ``World.seen_since`` waits for a new poll of the cluster's status.
+
+The observer polls up to four times a second, and a paused node delays a poll by one second.
 """
 ANSWER_S = 15.0
 """How long a starting node may take to answer at its fault port. It needs a second of processor time, which takes much
@@ -98,7 +101,9 @@ class FaultHooks(Clocks, Protocol):
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None: ...
 
     def watch_tears(self, name: str) -> Callable[[], bool]:
-        """Return a function that tells whether the node has since stalled in the flush of a torn write."""
+        """Return a function that reports whether, since this call, the node has stalled in the flush of a partial
+        write.
+        """
         ...
 
 
@@ -168,11 +173,11 @@ class Kernel(Protocol):
 
 
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
-"""Sends reads to these nodes, recorded in the history, and returns when they are under way."""
+"""A function that sends reads to the given nodes, and returns once they are in flight. The history records them."""
 
 
 Press = Callable[[str, int, int], Coroutine[Any, Any, None]]
-"""Sends a node a number of writes of a given size in bytes. They are not recorded in the history."""
+"""A function ``(node, count, size_bytes)`` that sends writes to a node, without recording them in the history."""
 
 
 async def _read_nothing(_: Sequence[str]) -> None:
@@ -205,7 +210,7 @@ class World:
     clock: Callable[[], float] = field(default=lambda: asyncio.get_running_loop().time())
     survey: Survey = field(default_factory=lambda: Survey(()))
     surveyed_s: float = -1.0
-    """When the poll began that ``survey`` comes from."""
+    """The start time of the poll that produced the cluster status in ``survey``."""
     read_at: ReadAt = _read_nothing
     poll: Callable[[], Awaitable[object]] = _poll_nothing
     press: Press = _press_nothing
@@ -220,7 +225,7 @@ class World:
     files: DataFiles | None = None
     damaged: Damaged = field(default_factory=Damaged)
     disks: Disks | None = None
-    """The testbed's own disks. If there are any, disk and power faults use them in place of the hooks."""
+    """The testbed's FUSE disks, or None. If they exist, disk and power faults use them instead of dkv's fault hooks."""
     clocks: Clocks | None = None
     """Controls the clocks of nodes that have no fault hooks."""
     packet_effects: Callable[[Link], int] | None = None
@@ -229,10 +234,13 @@ class World:
     """
     kernel: Kernel | None = None
     settings: defaultdict[str, NodeSettings] = field(default_factory=lambda: defaultdict(NodeSettings))
-    """The faults that ``set_node`` has given each node, and that it still has."""
+    """For each node, the disk, CPU and clock faults that ``set_node`` has applied and that are still active."""
 
     async def seen_since(self, time_s: float) -> Survey:
-        """Wait for an observation that began after ``time_s``, and return it. After SEEN_S, return the latest one."""
+        """Wait for a poll of the cluster's status that began after ``time_s``, and return that status.
+
+        If none arrives within SEEN_S, return the latest status.
+        """
         give_up = self.clock() + SEEN_S
         while self.surveyed_s < time_s and self.clock() < give_up:
             await self.sleep(POLL_S)
@@ -247,9 +255,9 @@ class World:
         return tuple(name for name in names if name in samples and samples[name].process == "dead")
 
     async def silent(self, links: Sequence[Link]) -> bool | None:
-        """Return True if the network finds all these links blocked, and False if it finds all of them open.
+        """Test these links. Return True if all of them are blocked, and False if all of them pass traffic.
 
-        Return None if their state is unknown or mixed, as when a restarted node has not yet been told its cuts.
+        Return None if their state is unknown or mixed, as when a restarted node has not yet been sent its cuts.
         """
         if self.links.network is None or not links:
             return None
@@ -257,7 +265,10 @@ class World:
         return not known.pop() if len(known) == 1 else None
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Start these nodes. Once their hooks answer, resend the link faults, which a new process does not know."""
+        """Start these nodes, and send them the active link faults once their fault injection ports answer.
+
+        A new process does not know the faults of its predecessor.
+        """
         if not names:
             return
         self.lives.update(names)
@@ -270,13 +281,19 @@ class World:
             await self.links.tell_again()
 
     async def prepare_start(self, names: Iterable[str]) -> None:
-        """End the faults of the testbed's own disks, which outlive a process. A node may not start on a faulty disk."""
+        """Clear the faults of these nodes' FUSE disks, before the nodes are started.
+
+        Such faults outlive a node's process, and a node may fail to start on a faulty disk.
+        """
         if self.disks is not None:
             for name in names:
                 await self.set_node(name, replace(self.settings[name], disk={}))
 
     async def set_node(self, name: str, wanted: NodeSettings) -> None:
-        """Give a node's disk, clocks and CPU exactly these faults. Only the changes are sent, since jumps add up."""
+        """Replace the disk, clock and CPU faults of a node with ``wanted``.
+
+        Only the differences are sent to the node, because a repeated clock jump would add up.
+        """
         former, self.settings[name] = self.settings[name], wanted
         if wanted.disk != former.disk:
             await self.tell(name, partial(self.system.set_disk, faults=wanted.disk))
@@ -286,7 +303,10 @@ class World:
             await self.system.throttle([name], wanted.cpu_share)
 
     def note_restarted(self, name: str) -> None:
-        """Forget the faults that end with a node's process. The testbed's own clocks and disks outlive it."""
+        """Record that the node has restarted, and so has lost the faults that were set inside its process.
+
+        Faults of the FUSE disks and of libfaketime clocks are kept, because they outlive the process.
+        """
         former = self.settings[name]
         kept = former if self.clocks else NodeSettings()
         self.settings[name] = replace(kept, cpu_share=1.0, disk=former.disk if self.disks else {})
@@ -321,9 +341,10 @@ class World:
         return self.files
 
     async def tend_damaged(self) -> None:
-        """Note which damaged nodes are repaired, and replace those that refuse to start. Call after an observation.
+        """Record which nodes with damaged files have recovered, and replace those that refuse to start.
 
-        A node is replaced only while the rest of the cluster is serving.
+        Call this after each poll of the cluster's status. A node is replaced only while the rest of the cluster is
+        serving.
         """
         survey = self.survey
         self.damaged.see(survey.samples, self.surveyed_s)
@@ -337,12 +358,18 @@ class World:
                         self.damaged.note(name, "replaced it", self.clock(), survey.samples.values())
 
     async def require_disk(self, name: str, state: Mapping[str, Any]) -> None:
-        """Like ``System.set_disk``, but wait for the hook of a node that is starting. Raises Refused."""
+        """Set a node's disk faults as ``System.set_disk`` does, but wait for a starting node's fault injection port.
+
+        Raises Refused if the node is not running.
+        """
         set_disk = self.system.set_disk
         await (set_disk(name, state) if self.disks else self.require(name, lambda n: set_disk(n, state)))
 
     async def require(self, name: str, request: Callable[[str], Awaitable[None]]) -> None:
-        """Like ``tell``, but raise Refused if the node's process is dead. It waits for a node that is starting."""
+        """Retry ``request(name)`` until the node accepts it, as ``tell`` does. This waits for a node that is starting.
+
+        Unlike ``tell``, it raises Refused if the node's process is dead.
+        """
         if not await self.tell(name, request):
             raise Refused(f"{name} is not running, so the fault cannot be injected")
 
@@ -374,10 +401,10 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """Heal all links, disks, hooks and processes after the last fault, whatever state the faults left.
+        """Remove all faults of links, disks, nodes and processes at the end of a run, whatever state they were left in.
 
-        A cancelled fault may have told a node to pause or to exit while the node still looks healthy. So all nodes are
-        resumed and all are started, which does nothing to those that need neither.
+        A cancelled fault may have signalled a node to pause or exit while the node still looks healthy. So every node
+        is resumed and started, which has no effect on a node that is already running.
         """
         await self.links.heal()
         self.settings.clear()

@@ -1,1 +1,4 @@
-"""The parts of load generators that floods and benchmarks share. They know addresses, and nothing of a cluster."""
+"""Building blocks of load generators, shared by benchmarks and floods (background load).
+
+They work with plain node addresses, and do not depend on the code that manages clusters.
+"""

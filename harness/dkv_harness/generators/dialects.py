@@ -1,7 +1,8 @@
-"""A dialect builds one system's request for an operation such as a set. ``traffic`` and the contenders use it. Pure.
+"""A *dialect* builds the HTTP request for an operation, such as a set, in the API of one system under test. No I/O.
 
-All requests are meant for keep-alive connections. Invariant: any encoding that would cost the load generator time
-(base64, JSON) is done here, before the load begins.
+The module ``traffic`` and the benchmark's adapters for the systems under test use the dialects. All requests are meant
+for keep-alive connections. Invariant: any encoding that would cost the load generator time (base64, JSON) is done here,
+before the load begins.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any, Protocol
 
 LINEARIZABLE = "linearizable"
 NONE = "none"
-"""The read levels: LINEARIZABLE returns the latest value, and NONE whatever the node that is asked has."""
+"""The read consistency levels: LINEARIZABLE returns the latest value, and NONE the queried node's local value."""
 
 Pairs = Sequence[tuple[str, str]]
 

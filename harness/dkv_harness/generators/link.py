@@ -1,7 +1,8 @@
-"""``Link`` is the HTTP connection of a load generator, with as little work for each request as possible.
+"""``Link`` is the HTTP connection of a load generator, which does as little work per request as possible.
 
-It calls back for each reply, so that a generator can follow a status or a body at once. ``systems.connections`` would
-need a task for each connection, and ``bench.wires.http1`` tells only which requests succeeded.
+It invokes a callback for each reply, so that a generator can react to the status or the body at once. The other clients
+are unsuitable: ``systems.connections`` would need a task for each connection, and ``bench.wires.http1`` reports only
+which requests succeeded.
 """
 
 from __future__ import annotations
@@ -16,9 +17,12 @@ import httptools
 CONNECT_S = 20.0
 """The timeout for all connections and their first replies. It is long because ZooKeeper commits each new session."""
 DIALLING_MAX = 64
-"""The most connections opened at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
+"""The maximum number of connections that are being opened at the same time.
+
+More would overflow a server's listen backlog, and the excess connections would wait a second for TCP's retry.
+"""
 LAST_ANSWERS_S = 10.0
-"""How long to wait for in-flight and queued requests after the end. After that they count as failed."""
+"""How long to wait for in-flight and queued requests after the load has ended. After that they count as failed."""
 
 OnReply = Callable[[int, bytes], None]
 """Is called with the status and the body of each reply. Status 0 means that the connection is lost."""

@@ -1,7 +1,8 @@
-"""A closed-loop load generator for ``sharding`` and floods, which sends each key to the leader of its slot.
+"""A closed-loop load generator that sends each request to the leader of the Raft group that owns its key.
 
-It follows redirects as every HTTP client does, and retries nothing else: any other status but 200 is a failure. All
-clients draw from one sequence of keys, so a slow node gets its full share and holds up the others, as in real use.
+The ``sharding`` benchmark and floods (background load) use it. It follows redirects, as every HTTP client does, and
+retries nothing else: any other status than 200 is a failure. All clients draw from one sequence of keys, so a slow node
+gets its full share of requests and holds up the others, as in real use.
 """
 
 from __future__ import annotations
@@ -148,7 +149,10 @@ class RoutedLoad:
 
 
 class Connection:
-    """A connection with one request at a time. If ``awaited`` is set, ``request`` is sent as soon as it connects."""
+    """A client connection that has at most one request in flight.
+
+    If ``awaited`` is already set while it is connecting, ``request`` is sent as soon as the connection is established.
+    """
 
     link: Link
 

@@ -49,7 +49,10 @@ PREFIXES = frozenset({"open", "tag", "discard", "meta"})
 SHORT = 3
 CLOSERS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 ROW_LEVELS = 3
-"""The levels of nesting that a history adds around a value: the vector of all rows, a record's tag, and the row."""
+"""The extra levels of nesting that a history file adds around each value, on top of the value's own depth.
+
+They are the vector of all rows, a record's tag, and the row.
+"""
 
 
 class EdnError(ValueError):
@@ -57,7 +60,10 @@ class EdnError(ValueError):
 
 
 class Keyword(str):
-    """An EDN keyword: ``:ok`` is ``Keyword("ok")``. It equals the plain string, so one table of names serves both."""
+    """An EDN keyword: ``:ok`` is ``Keyword("ok")``.
+
+    It compares equal to the plain string, so one lookup table works for both keywords and strings.
+    """
 
     __slots__ = ()
 
@@ -136,7 +142,11 @@ def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[A
 
 
 def _placed(stack: list[_Frame], value: Any) -> Iterator[Any]:
-    """Apply the waiting prefixes to a finished value. Then add it to the open collection, or yield it at top level."""
+    """Attach a fully parsed value to the parser's stack, or yield the value if it is at the top level.
+
+    Pending prefixes, such as ``#tag``, are applied to the value first. Then it is added to the innermost open
+    collection.
+    """
     while stack:
         frame = stack[-1]
         if frame.opener in CLOSERS:

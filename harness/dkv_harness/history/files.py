@@ -43,11 +43,12 @@ class History:
     """A history that was read from a file.
 
     ``format`` names the format for the user, and says whether the rows were sorted or simplified. ``header`` is None
-    for a format without one.
+    for a format that has no header.
 
-    If equal times leave the order of some events open, ``loose`` has the events with only the order that the times
-    prove, and ``processes`` maps its process numbers to the real ones (see ``times.Ordered``). ``beginnings`` is
-    whether the file says when operations began, and ``sessions`` whether it says which operations belong to one client.
+    If equal timestamps leave the order of some events ambiguous, ``loose`` is a second version of the events that
+    assumes only the order that the timestamps prove. ``processes`` maps the process numbers in ``loose`` to the real
+    ones (see ``times.Ordered``). ``beginnings`` says whether the file records when operations began, and ``sessions``
+    whether it records which operations belong to the same client.
     """
 
     format: str

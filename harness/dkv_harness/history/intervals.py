@@ -36,11 +36,11 @@ ENDLESS = 2**63 - 1
 
 @dataclass(frozen=True, slots=True)
 class Unfolded:
-    """A history's rows as invocations and completions.
+    """A history's rows after each operation has been split into an invocation and a completion.
 
-    ``closed`` is whether operations are closed intervals of time. Then only the times give the order, and two
-    operations overlap if one ends at the moment when the other begins. ``beginnings`` is whether the file says when
-    operations began. ``sessions`` is whether it says which operations belong to one client.
+    ``closed`` says whether operations are closed intervals of time. If so, only the times determine the order, and two
+    operations overlap if one ends at the moment when the other begins. ``beginnings`` says whether the file records
+    when operations began. ``sessions`` says whether it records which operations belong to the same client.
     """
 
     rows: Sequence[Map]

@@ -31,8 +31,9 @@ WORDS = r"(?P<process>-?\d+|:[\w.-]+)\s+:(?P<type>invoke|ok|fail|info)\s+(?P<res
 PLAIN = re.compile(rf"\s*+(?P<bracket>\[?)\s*+{WORDS}")
 PREAMBLE = re.compile(r"(?>\s++|;[^\n]*+)*+")
 BEGINNING_CHARACTERS = 4096
-"""How many characters of the first line are used to recognise the format. Its process, type and function need only a
-few dozen.
+"""How many characters of a file's first line are examined to recognise its format.
+
+The fields that matter (process, type and function) need only a few dozen.
 """
 LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<separator>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[.,]\d{3}")
@@ -44,7 +45,10 @@ READS = frozenset({"read", "get", "r"})
 
 
 def is_plain(text: str) -> bool:
-    """Whether the text is like history.txt: its first line with content is an operation, without a log prefix."""
+    """Whether the text has the format of Jepsen's history.txt: its first non-empty line is a bare operation.
+
+    In Jepsen's logs, by contrast, each operation follows a log prefix.
+    """
     return PLAIN.match(_first(text)) is not None
 
 
@@ -266,7 +270,7 @@ def _is_client(process: Any, callers: Collection[Any]) -> bool:
 
 
 def without_versions(these: Sequence[Event]) -> Sequence[Event]:
-    """Strip the versions if every value is [version value], as in Jepsen's test of etcd.
+    """If every value in the events is a [version value] pair, as in Jepsen's etcd test, keep only the value.
 
     That form is recognised by the invocations, whose version is nil. Any other history is returned unchanged.
     """
@@ -292,9 +296,9 @@ class Form(Enum):
 
 
 def _complete_reads(rows: Sequence[Row]) -> None:
-    """Expand each step ``[:r key]`` to ``[:r key nil]``, in place.
+    """Expand each read ``[:r key]`` in the transactions of ``rows`` to ``[:r key nil]``, in place.
 
-    This is done only if all rows are transactions, and no ok row has such a step without a value.
+    This is done only if all rows are transactions, and no successful transaction has such a read without a value.
     """
     short = [row for row in rows if isinstance(value := row.get("value"), tuple) and any(map(_is_short_read, value))]
     if not short or any(row["type"] == EventType.OK for row in short):

@@ -38,10 +38,11 @@ WHOLE_TOKENS = re.compile(
         )*+""",
     re.VERBOSE | re.DOTALL,
 )
-"""Matches a run of complete EDN or JSON tokens, and stops before one that does not end in the searched range.
+"""Matches a sequence of complete EDN or JSON tokens. It stops before a token that extends past the searched range.
 
-A group with a possessive quantifier is atomic in all readers: before Python 3.11.5, ``(?:...)*+`` may keep the text of
-a repetition that failed halfway. A plain ``*`` would take memory for each repetition.
+Wherever the history readers use a possessive quantifier, its group is atomic, because before Python 3.11.5
+``(?:...)*+`` may keep the text of a repetition that failed halfway. A plain ``*`` would take memory for each
+repetition.
 """
 
 

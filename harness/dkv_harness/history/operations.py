@@ -19,8 +19,9 @@ from dkv_harness.history.events import Event, EventType
 NEVER: Final = 1 << 60
 """The value of ``Operation.returned`` if the outcome is unknown. It is a position after every event."""
 MISMATCH: Final = "CAS_MISMATCH"
-"""The error of a cas that failed because the key did not have the expected value. Like a read, that observes the
-key.
+"""The error code of a compare-and-set that failed because the key did not have the expected value.
+
+Like a read, such a failure gives the checker information about the key's value.
 """
 
 

@@ -1,9 +1,9 @@
 """Converts the JSON records of Porcupine, a linearizability checker in Go, into rows with one operation each.
 
-Both its ``Operation`` and its ``Event`` records are read. The form of their inputs and outputs depends on the user's
-model. Those of Porcupine's own examples are understood: a key-value store (``Op``, ``Key``, ``Value``) and Jepsen's
-etcd register (``Op``, ``Arg1``, ``Arg2``). Any other input becomes the value of an operation named ``call``, which a
-model of the user's own can check.
+Both its ``Operation`` and its ``Event`` records are read. The format of their inputs and outputs depends on the user's
+model. The formats of Porcupine's own examples are understood: a key-value store (``Op``, ``Key``, ``Value``) and
+Jepsen's etcd register (``Op``, ``Arg1``, ``Arg2``). Any other input becomes the value of an operation named ``call``,
+which the user can check with a custom model.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import msgspec
 
 
 class Phase(StrEnum):
-    """A step in a fault's life: it is injected, probed to see whether it works, and healed."""
+    """A phase of a fault: it is injected, then probed to see whether it has had an effect, and finally healed."""
 
     INJECT = "inject"
     PROBE = "probe"
@@ -104,7 +104,7 @@ class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
 
     time_s: float
     wall_s: float
-    """The same moment in seconds since 1970."""
+    """The wall-clock time of this poll of the log sizes, in seconds since 1970."""
     waited_s: float
     sizes: dict[str, int]
     """Each log's size in bytes, by paths such as ``n1/stderr.log``."""
@@ -125,9 +125,10 @@ NOT_APPLICABLE = "not applicable"
 class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one check of a run.
 
-    ``sentence`` tells the user what went wrong, and is empty if nothing did. ``key``, ``time_s`` and ``operations`` say
-    where to look. ``operations`` are the few that prove the violation, in the form of ``Operation.as_dict``.
-    ``last_operations`` led up to it, at a client that is not in the history, and are lines of text.
+    ``sentence`` is the message that tells the user what went wrong, and is empty if nothing did. ``key`` and ``time_s``
+    say where to look. ``operations`` are the few operations that prove the violation, in the form of
+    ``Operation.as_dict``. If the violation was seen by a client that is not recorded in the history,
+    ``last_operations`` has that client's preceding operations as lines of text.
     """
 
     name: str
@@ -146,8 +147,9 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 DISK_MODEL = "disk model"
-"""The name of the assumption that says what the disks keep through a power loss. Reports show it among a run's
-facts.
+"""The name of the ``Assumption`` that describes which writes the simulated disks keep through a power loss.
+
+Reports show it in the general information about a run.
 """
 
 
@@ -160,7 +162,10 @@ class Assumption(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of verdict.json. It is invalid if any check is, else unknown if any check is, else valid."""
+    """The content of verdict.json: the overall result of a run's checks.
+
+    It is invalid if any check is invalid, else unknown if any check is unknown, and otherwise valid.
+    """
 
     validity: Validity
     sentence: str

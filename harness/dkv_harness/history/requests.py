@@ -18,14 +18,18 @@ COMMANDS = {"r": "r", "read": "r", "get": "r", "w": "w", "write": "w", "put": "w
 COMMANDS |= {"scan": "scan", "delete-prefix": "delete-prefix"}
 RELATIONS = ("=", "!=", "<", ">")
 LOST = {"lost": True}
-"""The result that a history records for a read which found a value but did not return it."""
+"""The placeholder that a history records as the result of a read that found a value, but did not return that value."""
 UNTOLD = object()
 """The placeholder for the result of a command that got no answer."""
 Show = Callable[[Any], str]
 
 
 class Command(NamedTuple):
-    """One command of a branch. ``value`` is the value to write, or else the result. A scan's ``key`` is its range."""
+    """One command in the then-branch or else-branch of a conditional transaction.
+
+    For a write, ``value`` is the value to write. For other commands it is the result. For a scan, ``key`` is the range
+    of keys.
+    """
 
     f: str
     key: Any
@@ -140,7 +144,10 @@ def _items(page: Any) -> Sequence[Any]:
 
 
 def phrase(operation: Operation, shown: Show) -> str | None:
-    """Format an operation on several keys in one line, with the branch that ran. Return None for other operations."""
+    """Format a multi-key operation, such as a transaction or a scan, on one line. Return None for other operations.
+
+    For a conditional transaction, the text shows the branch that ran.
+    """
     if operation.f in WIDE:
         with suppress(HistoryError):  # Other models use the same operation names with values of another form.
             return _phrase(_request(operation), shown)

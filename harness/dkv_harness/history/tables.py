@@ -16,12 +16,12 @@ from dkv_harness.history.operations import HistoryError
 
 DELIMITERS = ",;\t|"
 TITLE_LINES_MAX = 10
-"""The header must be among this many first lines. A title and remarks may stand above it."""
+"""How many lines at the start of a CSV file are searched for the header. A title and notes may precede it."""
 HEADER_CHARACTERS_MAX = 16 * 1024
 """The longest line that is tried as a header. It is enough for a thousand columns."""
 WORDS = {"": None, "nil": None, "null": None, "none": None, "true": True, "false": False}
 MARKERS = ("na", "n/a", "#n/a", "nan", "-", "\\n")
-"""Cells that are refused as ambiguous: programs write them for a missing value, but they may also be values."""
+"""The CSV cell values that are rejected as ambiguous: they may stand for a missing value, or be real values."""
 TIME_COLUMNS = {*times.SCALES, *(name + unit for name in ("start", "end") for unit in intervals.UNITS)}
 NUMBER_COLUMNS = ("process", "index", "value", "result")
 DECIMAL_COMMA = re.compile(r"[+-]?\d+,\d+([eE][+-]?\d+)?")
@@ -80,10 +80,11 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
 
 
 def _has_decimal_commas(moments: list[str]) -> bool:
-    """Whether the commas in a table's times stand for decimal points.
+    """Whether the commas in a CSV file's times are decimal separators, rather than thousands separators.
 
-    Beside 999, the time 1,000 may be earlier or later, and a wrong guess would judge another history. So one time must
-    rule out thousands, or all must have a comma, which gives the same order either way. Other tables are refused later.
+    The time 1,000 may be earlier or later than 999, and a wrong guess would change the order of the events. So the
+    result is True only in two cases: some time cannot be read with a thousands separator, or all times have a comma,
+    which gives the same order either way. Other files with commas in their times are rejected later.
     """
     commas = [moment for moment in moments if DECIMAL_COMMA.fullmatch(moment)]
     if not commas or any("." in moment for moment in moments):

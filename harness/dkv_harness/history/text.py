@@ -1,8 +1,8 @@
-"""Decodes a user's file into text, however it was saved. Histories and a run's files are all read through here.
+"""Decodes a user's file into text, however it was saved. All histories and run files are read through this module.
 
-Editors, PowerShell and spreadsheets add a byte order mark, save as UTF-16, or use Windows line endings. The file itself
-shows all of that, so it is accepted. A legacy code page cannot be recognised, because the same byte is a different
-letter in each. Such a file is refused, with advice.
+Editors, PowerShell and spreadsheets add a byte order mark, save as UTF-16, or use Windows line endings. All of these
+can be detected from the file's bytes, so they are accepted. A legacy code page cannot be detected, because the same
+byte is a different letter in each. Such a file is refused, with advice.
 """
 
 from __future__ import annotations

@@ -26,9 +26,10 @@ UNITS = (1.0, 1e-3, 1e-6, 1e-9)
 UNIX_TIMES_S = (1e9, 4.1e9)
 """The range of times that are taken for Unix times: from 2001 to 2099."""
 NANOSECONDS_MIN = 1_000_000
-"""Integer times are taken for nanoseconds, as in Jepsen, if the largest is at least this.
+"""Integer times are interpreted as nanoseconds, as in Jepsen, if the largest time is at least this value.
 
-A history hardly ever ends within a millisecond. So the unit of smaller times is unknown, and they only give the order.
+A history hardly ever ends within a millisecond. So smaller times have an unknown unit, and are used only to order the
+events.
 """
 NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?\s*\Z")
 INSTANT = re.compile(r"\s*(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d)?)(?:[.,](\d{1,9}))?\s*(Z|[+-]\d\d(?::?\d\d)?)?\s*\Z")
@@ -40,11 +41,11 @@ Moment = int | float
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """Events in the order in which they happened. ``sorted`` is whether the file had them in another order.
+    """Events in the order in which they happened. ``sorted`` says whether the file had them in a different order.
 
-    If equal times leave more than one order possible, ``loose`` has the same events with only the order that the times
-    prove. In ``loose`` each operation has a process number of its own, and ``processes`` maps that number to the real
-    process.
+    If equal timestamps allow more than one order, ``loose`` is a second version of the events that assumes only the
+    order that the timestamps prove. In ``loose``, each operation has its own process number, and ``processes`` maps
+    that number to the real process.
     """
 
     events: Sequence[Event]
@@ -70,7 +71,10 @@ def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
 
 
 def _moment(row: Map, name: str) -> tuple[str, Moment | None]:
-    """Return the form of a row's time, and the time. Times of different forms cannot be compared."""
+    """Parse the time in the field ``name`` of a row. Return its notation, such as numbers or dates, and its value.
+
+    Times in different notations cannot be compared.
+    """
     value = row.get(name)
     if value is None:
         return "", None
@@ -93,7 +97,10 @@ def _number(text: str) -> Moment:
 
 
 def _instant(found: re.Match[str], line: int) -> tuple[str, int]:
-    """Return the form of an ISO 8601 time, and its nanoseconds since 1970. ``datetime`` has only microseconds."""
+    """Parse an ISO 8601 time into its notation (with or without a time zone) and its nanoseconds since 1970.
+
+    The fraction of a second is parsed separately, because ``datetime`` has only microseconds.
+    """
     day, clock, fraction, zone = found.groups()
     try:
         whole = datetime.fromisoformat(f"{day}T{clock}{zone or ''}")
@@ -132,9 +139,10 @@ def _is_unix_time(start: Moment, most: Moment, unit: float) -> bool:
 
 
 def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: bool = False) -> Ordered:
-    """Sort the events by their times in ``when``. Raises HistoryError if that is necessary and some have no time.
+    """Sort the events by their times, which are given in ``when``.
 
-    With ``closed``, the order of the rows says nothing about different clients, even where their times are equal.
+    Raises HistoryError if sorting is necessary and some events have no time. With ``closed``, the original order of
+    different clients' events is ignored, even where their times are equal.
     """
     known = [moment for moment in when if moment is not None]
     if not closed and all(earlier <= later for earlier, later in pairwise(known)):
@@ -156,10 +164,11 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
 
 
 def _order_simultaneous(tick: list[Event]) -> tuple[list[Event], bool]:
-    """Order events with equal times so that different clients overlap. Also return whether the order is ambiguous.
+    """Order events that have equal times so that different clients' operations overlap where possible.
 
-    Invocations come first and completions last. In between come the events of clients that both end one operation and
-    begin the next. With two such clients no order lets all their operations overlap, so the order is ambiguous.
+    Return the events, and whether their order is ambiguous. Invocations come first and completions last. In between
+    come the events of clients that both end one operation and begin the next. With two such clients, no order lets all
+    their operations overlap, so the order is ambiguous.
     """
     if len(tick) == 1:
         return tick, False

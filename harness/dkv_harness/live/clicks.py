@@ -1,7 +1,7 @@
-"""Runs the commands that are clicked on the page, and keeps their progress for all browsers.
+"""Runs the commands that a user clicks on the ``ui`` web page, and tracks their progress for all open browsers.
 
-Each runs in a process of its own. That way a click does exactly what the command line does, and a command that waits
-for a node holds up nothing else.
+Each command runs in its own process. A click thus does exactly what the command line does, and a command that waits for
+a node blocks nothing else.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ from dkv_harness.live.dashboard import Click, Command, Result
 
 MEMBER_CHANGES = frozenset({"add", "join", "leave", "remove"})
 STEPWISE = MEMBER_CHANGES | {"restart"}
-"""The commands that take several steps, and leave a node half done if they are interrupted."""
+"""The commands that take several steps, and that leave a node in an intermediate state if they are interrupted."""
 LINE_BYTES_MAX = 2**24
-"""The longest line of a command's output. The last one describes the whole cluster."""
+"""The maximum length of a line in a command's output. It is large because the last line describes the whole cluster."""
 
 
 def check(command: Command, names: Collection[str]) -> None:
-    """Raise UsageError unless the command is defined as one to click and its nodes exist, so that no other can run."""
+    """Raise UsageError unless the web page is allowed to run this command, and all nodes that it names exist.
+
+    This keeps a browser from running any other command.
+    """
     clicks = BY_NAME[command.verb].clicks if command.verb in BY_NAME else ()
     if len(command.nodes) not in clicks or (command.group is not None and command.verb != "transfer"):
         raise UsageError(f"the page has no such command: {command.verb} {' '.join(command.nodes)}")
@@ -40,7 +43,10 @@ def check(command: Command, names: Collection[str]) -> None:
 
 
 def conflict(command: Command, running: Iterable[Command]) -> str:
-    """Return why the command must wait for one that is running, or "". So a double click adds only one node."""
+    """Return the reason why ``command`` cannot start while the ``running`` commands run, or "" if it can start.
+
+    This ensures, for example, that a double click adds only one node.
+    """
     for other in running:
         verbs = {command.verb, other.verb}
         if verbs <= MEMBER_CHANGES or (verbs <= STEPWISE and command.nodes == other.nodes):
@@ -49,7 +55,10 @@ def conflict(command: Command, running: Iterable[Command]) -> str:
 
 
 class Clicks:
-    """The commands of all browsers. ``on_change`` is awaited whenever ``shown`` has changed."""
+    """Runs and tracks the commands that are clicked on the web page, in any browser.
+
+    ``on_change`` is awaited whenever the list of commands to display (``shown``) has changed.
+    """
 
     def __init__(self, run_dir: RunDir, on_change: Callable[[], Awaitable[None]]) -> None:
         self._run_dir = run_dir
@@ -63,7 +72,9 @@ class Clicks:
         return (*self._finished, *self._running.values())
 
     def conflicts(self, names: Iterable[str]) -> dict[str, str]:
-        """Return the reason for each command on these nodes that must wait, by its text."""
+        """Return the commands for these nodes that conflict with a running command, as a map from command text to
+        reason.
+        """
         commands = [
             Command("add"),
             *(Command(verb, (name,)) for name in names for verb in ("restart", "leave", "remove")),

@@ -52,7 +52,7 @@ class Card(NodeRow, frozen=True):
 
 
 class Wire(msgspec.Struct, frozen=True):
-    """A directed link between two nodes. ``up`` says whether the sender has a connection."""
+    """The state of a directed link between two nodes, for display. ``up`` says whether the sender has a connection."""
 
     source: str
     target: str
@@ -85,7 +85,10 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Click(msgspec.Struct, frozen=True):
-    """One run of a command. ``progress`` says what it waits for, and ``result`` is None until it has finished."""
+    """The state of one command that was clicked on the web page.
+
+    ``progress`` says what the command is waiting for, and ``result`` is None until it has finished.
+    """
 
     command: Command
     began_s: float
@@ -94,11 +97,11 @@ class Click(msgspec.Struct, frozen=True):
 
 
 class Dashboard(msgspec.Struct, frozen=True):
-    """Everything that is shown at the time ``at_s``.
+    """Everything that the live views (``top`` and ``ui``) show at the time ``at_s``.
 
     ``since_s`` is when the monitoring began. ``broken`` describes the active faults, and ``fault_names`` has their
-    names. ``reigns`` are the recent leaderships, and ``gaps`` the times without a leader. ``happenings`` is the feed of
-    events, oldest first.
+    names. ``reigns`` are the recent periods in which a node led, and ``gaps`` the periods without a leader.
+    ``happenings`` is the list of recent events, oldest first.
     """
 
     at_s: float
@@ -117,13 +120,16 @@ class Dashboard(msgspec.Struct, frozen=True):
     disagreements: tuple[str, ...] = ()
     placement: Placement | None = None
     adapted: bool = False
-    """Whether the system is not dkv but has an adapter. Then nothing is known of its links, clients and data."""
+    """Whether the cluster runs a system other than dkv, through an adapter.
+
+    If so, the dashboard has no information about its links, clients and data.
+    """
     steps: tuple[Step, ...] = ()
     """The throughput and p99 over time, oldest first."""
     obstacles: dict[str, str] = {}
-    """Why commands cannot work at the moment, by their ``Command.text``."""
+    """Maps the text of each command that cannot work at the moment (``Command.text``) to the reason."""
     clicks: tuple[Click, ...] = ()
-    """The page's commands: the one that finished last, and those that are running. Only ``ui`` has any."""
+    """The commands clicked on the web page: the last finished one, and those still running. It is empty for ``top``."""
 
 
 def answer(poll: Poll, writes: Pace | None) -> str:
@@ -146,7 +152,7 @@ def state(poll: Poll) -> str:
 
 
 def cards(poll: Poll) -> tuple[Card, ...]:
-    """Return a card for each node, in the order of the survey."""
+    """Return the display data (``Card``) of each node, in the order of the cluster's members."""
     return tuple(_card(poll, member) for member in poll.survey.members)
 
 
@@ -168,7 +174,10 @@ def _card(poll: Poll, member: Member) -> Card:
 
 
 def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
-    """Return a node's condition, and the trouble that causes it, or "" if the node's state or role is the cause."""
+    """Return a node's ``Condition``, which decides its colour, and the name of the problem that causes it.
+
+    The name is "" if the cause is the state of the node's process or its role.
+    """
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
     if member.status is None:
@@ -210,5 +219,5 @@ def wires(poll: Poll) -> tuple[Wire, ...]:
 
 
 def rate(per_s: float) -> str:
-    """Format a rate, as in ``1.2 k/s``, ``12/s`` or ``0.4/s``. The page's script rounds in the same way."""
+    """Format a throughput, as in ``1.2 k/s``, ``12/s`` or ``0.4/s``. The web page's script rounds in the same way."""
     return f"{per_s / 1000:.1f} k/s" if per_s >= 1000 else f"{per_s:.{1 if 0 < per_s < 10 else 0}f}/s"

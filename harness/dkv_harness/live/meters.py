@@ -22,7 +22,7 @@ Buckets = Mapping[float, float]
 OPERATORS = frozenset({"/status", "/nodes", "/hashkv", "/metrics", "/livez", "/readyz", "/leader", "/v1/shards"})
 """The routes that the harness itself calls, which do not count as clients' traffic."""
 ROUND_S = 2.0
-"""The interval between two readings. All nodes are read when a multiple of it has passed."""
+"""The interval between two readings of the nodes' metrics. All nodes are read at each multiple of this interval."""
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _REQUESTS = "dkv_http_requests_total{"
 _DURATIONS = "dkv_http_request_duration_seconds_bucket{"
@@ -32,10 +32,10 @@ _FORWARDED = "dkv_http_bundled_writes_total "
 
 @dataclass(frozen=True, slots=True)
 class Meters:
-    """One reading of a node's counters.
+    """One reading of a node's request and commit counters from ``/metrics``.
 
-    ``requests`` is keyed by (route, method, status code), and ``durations`` by route. ``forwarded_writes`` came
-    from other nodes, and are among the requests of both.
+    ``requests`` is keyed by (route, method, status code), and ``durations`` by route. ``forwarded_writes`` counts the
+    writes that other nodes forwarded to this node. Such a write is counted in the ``requests`` of both nodes.
     """
 
     at_s: float
@@ -46,7 +46,7 @@ class Meters:
 
 
 class Pace(msgspec.Struct, frozen=True):
-    """A rate and its latencies. The latencies are None if nothing was counted."""
+    """A throughput per second, with its latency percentiles. The latencies are None if nothing was counted."""
 
     per_s: float = 0.0
     p50_s: float | None = None
@@ -102,7 +102,7 @@ def read(text: str, at_s: float) -> Meters:
 
 
 def round_of(at_s: float) -> int:
-    """Return the number of the round of readings into which a time falls."""
+    """Return the number of the ``ROUND_S`` interval that contains ``at_s``. Metrics are read once per interval."""
     return int(at_s // ROUND_S)
 
 

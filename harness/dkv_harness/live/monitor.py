@@ -1,8 +1,8 @@
 """``Monitor`` polls a running cluster for ``top`` and ``ui``, as cheaply as it can.
 
-It asks for ``/status`` at every poll and for the other routes every second or two, on connections that it keeps open.
-It never waits long for a node: the node's last answer stays valid for a moment, and a paused node is not asked at all.
-That is why it does not use ``observe.survey_nodes``, which waits for the slowest node and remembers nothing.
+It requests ``/status`` at every poll and the other routes every second or two, on connections that it keeps open. It
+never waits long for a node: a node's last reply is reused for a short time, and a paused node is not queried at all.
+That is why it does not use ``observe.survey_nodes``, which waits for the slowest node and caches nothing.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ After ELECTION_POLLING_MAX_S without a leader, the interval returns to POLL_S.
 WAIT_S = 0.3
 """How long a poll waits for the slowest node. The first poll waits for all of them."""
 REAP_S = 0.01
-"""The delay between the end of a node's process and the next poll, in which the supervisor learns the exit code."""
+"""The delay between the exit of a node's process and the next poll. It lets the supervisor collect the exit code."""
 SHOW_S = 1.0
 """The interval between two dashboards if nothing happens."""
 
 
 class OtherSystem(Protocol):
-    """What the monitor needs of a cluster that runs through an adapter."""
+    """The interface that ``Monitor`` needs from a cluster of a system other than dkv."""
 
     @property
     def elects_by_majority(self) -> bool | None: ...
@@ -55,7 +55,7 @@ class OtherSystem(Protocol):
 
 
 Adapted = Callable[[RunDir], OtherSystem | None]
-"""A function that takes a run directory and returns its cluster, or None if that is dkv."""
+"""A function that returns the cluster of a run directory if it runs a system other than dkv, and otherwise None."""
 
 
 class Monitor:

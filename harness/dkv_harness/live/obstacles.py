@@ -1,6 +1,7 @@
-"""Says which changes of members or leader cannot work now, so that the page does not offer them. It does no I/O.
+"""Determines which membership changes and leadership transfers cannot work at the moment. It does no I/O.
 
-This is only advice from the last poll. The command itself decides.
+The web page of ``ui`` does not offer these commands. This is only a hint based on the last poll. A command that is run
+still makes its own checks.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from dkv_harness.survey.survey import Member, Survey, quorum
 
 
 def obstacles(survey: Survey) -> dict[str, str]:
-    """Return the reason for each command that cannot work, by its words, such as ``add`` or ``leave n2``."""
+    """Return a map from each command that cannot work at the moment, such as ``add`` or ``leave n2``, to the reason."""
     reasons = {"add": _to_any_change(survey)}
     for member in survey.members:
         to_lose = reasons["add"] or _to_losing(survey, member)

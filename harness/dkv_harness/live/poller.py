@@ -33,13 +33,17 @@ from dkv_harness.survey.survey import Answers
 
 ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.4, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9}
-"""For each path, the age at which its answer is fetched again.
+"""For each HTTP path that is polled, the age in seconds at which its cached reply is fetched again.
 
-These cost a node well below 1 ms. ``/metrics`` costs 4 ms, and is fetched once in each round (``meters.ROUND_S``).
-Every calm poll asks for ``/faults``, because a leader counts as leading until its cuts are known.
+These requests cost a node well below 1 ms. ``/metrics`` costs 4 ms, and is fetched once every ``meters.ROUND_S``.
+``/faults`` is fetched at every poll of the normal interval, because an isolated leader is still shown as the leader
+until its cut links are known.
 """
 STATUS_AGE_MAX_S = 1.5
-"""How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""
+"""How long a node that has stopped answering is still shown with its last status.
+
+This keeps slow replies on a busy machine from looking like a failure.
+"""
 
 AskStatus = Callable[[str], NodeStatus | None]
 """A blocking function that takes a node's name, and asks that node for its status through an adapter."""

@@ -99,15 +99,18 @@ def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
 KEPT_S = 120.0
 """How far back the timeline reaches."""
 ABSENCE_S_MAX = 2.5
-"""A leadership has ended once there was no sign of it for so long. A shorter absence may be a delay of the polls."""
+"""How long a leader may go unobserved before its leadership counts as ended.
+
+A shorter absence may just be due to delayed polls.
+"""
 
 
 class Leadership(msgspec.Struct, frozen=True):
     """The period for which one node led in one term.
 
-    ``until_s`` is the latest of: when the leader was last seen, when its followers last heard from it, and when its
-    process ended. So the start of a gap is known to within a heartbeat. ``missed`` says that a later poll found no
-    leader.
+    ``until_s`` is the latest of three times: when the leader was last seen, when its followers last received a message
+    from it, and when its process ended. The start of a period without a leader is thus known to within a heartbeat.
+    ``missed`` says that a later poll found no leader.
     """
 
     leader: str
@@ -159,9 +162,11 @@ def gaps(leader_terms: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
 
 
 def _last_sign_s(leadership: Leadership, poll: Poll) -> float:
-    """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended.
+    """Return the last time at which there is evidence that this leadership still held.
 
-    If the leader is cut off, only the nodes beyond the cut count. The leader and its side go on hearing from it.
+    It is the latest of three times: when the leader was seen, when a follower received a message from it, and when its
+    process ended. If the leader is cut off, only the followers beyond the cut count, because the nodes on the leader's
+    side keep receiving its messages.
     """
     beyond = {receiver for sender, receiver in poll.survey.cuts if sender == leadership.leader}
     heard = [

@@ -45,7 +45,7 @@ CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
 SYMBOLS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
 """The symbol that marks each kind of event in a node's row of the timeline."""
 WIDE = 96
-"""The least width of the terminal, in columns, at which there is room to draw each node's log."""
+"""The minimum terminal width, in columns, at which ``top`` draws a bar for each node's Raft log."""
 LOG = 14
 TIMELINE_MIN = 12
 _NARROW = ("name", "state", "role", "gossip", "term", "lag")
@@ -54,9 +54,10 @@ _TITLES = {"name": "node"}
 
 
 def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
-    """Return the table's lines: a header, a row for each node, and the recent gaps without a leader.
+    """Return the lines of the table of nodes: a header, a row for each node, and the recent periods without a leader.
 
-    If not all nodes fit, the rows go to the leader, then to the nodes that are not well, and then to groups' leaders.
+    If not all nodes fit into ``rows_max``, the leader is shown first, then the unhealthy nodes, and then the leaders of
+    Raft groups.
     """
     urgent = sorted(
         dashboard.cards, key=lambda card: (card.role != "leader", card.standing is Condition.WELL, not card.leads)
@@ -141,7 +142,10 @@ def _gaps(dashboard: Dashboard) -> list[Text]:
 
 
 def _length(gap: Gap) -> str:
-    """Format a gap's length. If no poll fell into the gap, only an upper bound is known, which is shown with ``<``."""
+    """Format the length of a period without a leader.
+
+    If no poll fell into that period, only an upper bound is known, which is shown with ``<``.
+    """
     return f"{'' if gap.seen else '< '}{duration(gap.until_s - gap.since_s)}"
 
 
@@ -149,7 +153,7 @@ def _length(gap: Gap) -> str:
 
 
 HEALTH_STYLE = {"healthy": "bold green", "degraded": "bold yellow"}
-"""The style of the headline for each health. Any other health is red."""
+"""Maps the cluster's health, such as "healthy", to the style of the headline. Any unlisted health is shown in red."""
 DIM = "dim"
 BAD = "bold red"
 LINKS = "bold magenta"
@@ -253,7 +257,7 @@ def _disagreements(dashboard: Dashboard, width: int) -> list[Text]:
 
 
 def _feed(dashboard: Dashboard, width: int) -> Iterator[Text]:
-    """Yield the lines of the feed, newest first, each event with its time."""
+    """Yield the lines of the list of recent events, newest first, each event with its time."""
     for event in reversed(dashboard.happenings):
         at = clock(event.at_s)
         for line in wrap(event.text, max(1, width - len(at) - 2)):
@@ -269,7 +273,7 @@ def clock(at_s: float) -> str:
 SIZE = (100, 30)
 """The size of a frame, as (columns, rows), if there is no terminal."""
 COUNTED_S = 2.5
-"""How long ``top --once`` waits, so that every node's counters have been read twice."""
+"""How long ``top --once`` waits, so that every node's counters are read twice and a throughput can be computed."""
 
 
 def top(run_dir: RunDir, view: View, adapter: Adapted, *, once: bool) -> None:

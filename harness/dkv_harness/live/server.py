@@ -149,7 +149,10 @@ class Broadcast:
 
 
 class Server:
-    """The HTTP server of the page, for any number of browsers. ``options`` are passed to the page in ``First``."""
+    """The HTTP server of the live web page, for any number of browsers.
+
+    ``options`` are the ``dkv-harness`` options, such as ``--dir``, for the command lines that the page displays.
+    """
 
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
         self._clicks = Clicks(run_dir, lambda: self.show(self._polled))
@@ -184,7 +187,7 @@ class Server:
         await self._broadcast.show(msgspec.structs.replace(dashboard, obstacles=obstacles, clicks=self._clicks.shown))
 
     async def finish_commands(self, view: View) -> None:
-        """Wait up to FINISH_S for the commands that would leave a node half done."""
+        """Wait up to FINISH_S for running restarts and membership changes, which should not be interrupted halfway."""
         running = self._clicks.stepwise
         if not running:
             return

@@ -1,9 +1,11 @@
-"""Computes the cluster's throughput and p99 over time, from the nodes' own counters. It does no I/O.
+"""Computes the cluster's throughput and p99 latency over time, from the nodes' own counters. It does no I/O.
 
-Time is divided into *rounds*, and all nodes are read at the start of each. A ``Step`` is the difference of two rounds.
-So requests that move from one node to another, as after a change of leader, cause neither a dip nor a spike.
+Time is divided into *rounds*, and the counters of all nodes are read at the start of each round. A ``Step`` is the
+difference between the readings of two rounds. Requests that move from one node to another, as after a change of leader,
+therefore cause neither a dip nor a spike.
 
-What a process has counted since its last reading ends with it. If it was serving, the step is unknown, not zero.
+When a process exits, the requests that it has counted since its last reading are lost. If it was serving requests, the
+throughput of that step is reported as unknown, not as zero.
 """
 
 from __future__ import annotations
@@ -18,9 +20,12 @@ from dkv_harness.live.meters import ROUND_S, Meters, grown, quantile, round_of
 from dkv_harness.live.polls import KEPT_S, Poll
 
 LONG_ROUTES = frozenset({"/v1/watch", "/v1/wait/{key}", "/v1/backup"})
-"""These are left out, because they are counted when they end, which an outage may cause."""
+"""The routes of long-running requests, which are excluded from the throughput.
+
+Such a request is counted when it ends, and it may end because of an outage.
+"""
 RESULT_CODES = frozenset({"304", "404", "409", "412"})
-"""The status codes beside 2xx with which a request was served, as when a key is missing or a comparison fails."""
+"""The HTTP status codes other than 2xx that still mean that a request was served, such as 404 for a missing key."""
 BUSY_CODE = "429"
 
 Process = tuple[str, int | None]
@@ -28,9 +33,10 @@ Process = tuple[str, int | None]
 
 
 class Load(msgspec.Struct, frozen=True):
-    """The clients' requests at all nodes together. Redirects count as neither served nor failed.
+    """The throughput and latency of the clients' requests at all nodes together.
 
-    ``p99_s`` is of all replies, including errors and redirects. It is None if there was no reply.
+    Redirects count as neither served nor failed. ``p99_s`` covers all replies, including errors and redirects. It is
+    None if there was no reply.
     """
 
     served_per_s: float
@@ -40,7 +46,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, frozen=True):
-    """The load between two rounds, or None if it is not known."""
+    """One point of the throughput chart: the load between two readings of the counters, or None if it is unknown."""
 
     since_s: float
     until_s: float
@@ -49,7 +55,7 @@ class Step(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class _Counts:
-    """What one process counted in one step."""
+    """The increase of one node process's request counters between two readings."""
 
     served: float
     failed: float
@@ -59,27 +65,41 @@ class _Counts:
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """One round. ``readings`` has each running process, with None if it did not answer."""
+    """The readings of all nodes' counters in one measurement interval.
+
+    ``readings`` has an entry for each running process, which is None if the process did not answer.
+    """
 
     at_s: float
     readings: Mapping[Process, Meters | None]
 
 
 class Throughput:
-    """Keeps the ``steps`` of the last KEPT_S, oldest first. Call ``see`` with each poll, in order."""
+    """Computes the points of the throughput chart (``steps``) for the last KEPT_S, oldest first.
+
+    Call ``see`` with each poll of the cluster, in order.
+    """
 
     def __init__(self) -> None:
         self.steps: tuple[Step, ...] = ()
         self._last: _Round | None = None
         self._readings: dict[Process, Meters] = {}
-        """Those of the present round. They stay valid if their process ends or is paused before the evaluation."""
+        """The counter readings of the current measurement interval, by process.
+
+        A reading stays valid even if its process exits or is paused before the interval is evaluated.
+        """
         self._counting: set[Process] = set()
-        """The processes whose counters may be above zero: those that were read, or are older than the first round."""
+        """The node processes whose counters may be above zero: those that were read before, or predate the first
+        reading.
+        """
         self._serving: set[Process] = set()
-        """The processes that served requests in their last measured step, or have led since."""
+        """The node processes that served requests in their last measured interval, or have been a leader since then."""
 
     def see(self, poll: Poll) -> None:
-        """Take in the next poll. A round is evaluated in its second half, so that slow nodes have answered."""
+        """Process the next poll of the cluster, and add a point to ``steps`` if one is due.
+
+        Each measurement interval is evaluated in its second half, so that slow nodes have had time to answer.
+        """
         leaders = poll.survey.group_leaders.values()
         self._serving |= {(member.name, member.pid) for member in poll.survey.members if member.name in leaders}
         self._readings = _readings_of_round(self._readings, poll)
@@ -117,7 +137,7 @@ def _running(poll: Poll) -> list[Process]:
 
 
 def _readings_of_round(earlier: Mapping[Process, Meters], poll: Poll) -> dict[Process, Meters]:
-    """Return the readings of a poll's round: its own, and those of earlier polls."""
+    """Return the counter readings of the measurement interval that contains ``poll``, from it and from ``earlier``."""
     own = {(name, pid): poll.meters[name] for name, pid in _running(poll) if name in poll.meters}
     number = round_of(poll.at_s)
     return {process: meters for process, meters in {**earlier, **own}.items() if round_of(meters.at_s) == number}
@@ -144,7 +164,10 @@ def _counts(before: Meters, after: Meters) -> _Counts:
 
 
 def _is_measured(route: str) -> bool:
-    """Whether clients read and write by this route. Nodes join and leave by others."""
+    """Whether requests to this HTTP route count as clients' reads and writes.
+
+    Long-running requests do not count, and neither do the routes by which nodes join and leave.
+    """
     return (route == "/" or route.startswith("/v1/")) and route not in LONG_ROUTES
 
 

@@ -1,8 +1,8 @@
-"""``Timeline`` turns each poll into a ``Dashboard``, and adds what needs the earlier polls too. It does no I/O.
+"""``Timeline`` turns each poll into a ``Dashboard``, including the parts that depend on earlier polls. No I/O.
 
-It adds the request rates, the leaderships, the feed of events, and the disagreements among the nodes. Nodes disagree
-about the leader and the voters for a moment at every change, so that is shown only if it lasts. If two nodes have
-different data at the same log index, that is shown at once, and stays shown.
+These parts are the throughput, the history of leaders, the list of events, and the disagreements among the nodes. Nodes
+briefly disagree about the leader and the voters at every change, so a disagreement is shown only if it lasts. If two
+nodes have different data at the same log index, that is shown at once, and stays shown.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def disagreements(poll: Poll) -> list[str]:
 
 
 def lasting(since_s: Mapping[str, float], sentences: list[str], now_s: float) -> dict[str, float]:
-    """Return the time since which each sentence in ``sentences`` has held without a break.
+    """Return for each message in ``sentences`` the time since which it has been present in every call.
 
     ``since_s`` is the result of the previous call.
     """
@@ -59,9 +59,9 @@ def lasting(since_s: Mapping[str, float], sentences: list[str], now_s: float) ->
 
 
 def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[str, str]]:
-    """Return ``known`` with the digests ``heard`` added.
+    """Return the table ``known`` of data digests by log index, with the newly reported digests ``heard`` added.
 
-    Only the highest INDEXES_KEPT indexes are kept, and any index at which nodes differ.
+    Only the highest INDEXES_KEPT indexes are kept, plus any index at which nodes differ.
     """
     found = {index: dict(digests) for index, digests in known.items()}
     for name, digest in heard.items():
@@ -71,7 +71,9 @@ def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[st
 
 
 def damage(known: Digests, where: str = "") -> list[str]:
-    """Return a sentence about the first index at which two nodes had different data, or no sentence."""
+    """Return a list with one message about the first log index at which two nodes had different data, or an
+    empty list.
+    """
     for index, digests in sorted(known.items()):
         if _differ(digests):
             sides = sorted(",".join(sorted(n for n in digests if digests[n] == one)) for one in {*digests.values()})
@@ -88,7 +90,9 @@ EVENTS_KEPT = 200
 
 
 class Timeline:
-    """Remembers earlier polls. Call ``see`` with each poll, in order."""
+    """Builds a ``Dashboard`` from each poll of the cluster and the earlier polls. Call ``see`` with each poll, in
+    order.
+    """
 
     def __init__(self) -> None:
         self._last: Poll | None = None
@@ -140,7 +144,10 @@ class Timeline:
         )
 
     def _writes(self, poll: Poll) -> Pace | None:
-        """Return the commits. If there are none, but a leader was not measured since it was elected, return None."""
+        """Return the throughput and latency of commits, or None if they are not known yet.
+
+        They are unknown if no commit was counted, and some leader's counters have not been measured since its election.
+        """
         is_measured = all(
             leader in self._earlier_meters and self._meters[leader].at_s > self._leaders_since_s
             for leader in filter(None, poll.survey.group_leaders.values())
@@ -164,7 +171,10 @@ class Timeline:
         ]
 
     def _measure(self, poll: Poll) -> None:
-        """Update the traffic from each node's last two readings. Nodes are read at different times, and seldom."""
+        """Update the request throughput from each node's last two readings of its counters.
+
+        The readings are kept per node, because nodes are read at different times, and not at every poll.
+        """
         if poll.meters == self._meters:
             return
         for name, meters in self._meters.items():

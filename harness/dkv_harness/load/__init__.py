@@ -1,8 +1,8 @@
 """dkv's load test for Locust: its simulated users, flags, injected events, measurements and reports.
 
-``dkv_users`` is the locustfile, and ``run`` gives each process its role. Imports point down this list of folders:
-``users``, ``roles``, ``pages``, ``events`` and ``fleet``, ``verdict`` and ``cluster``, ``options``, ``pacing``,
-``patches``, ``counters``, ``clients``.
+``dkv_users`` is the locustfile, and ``run`` gives each Locust process its role. The subpackages are layered, and each
+may import only those that follow it in this list: ``users``, ``roles``, ``pages``, ``events`` and ``fleet``,
+``verdict`` and ``cluster``, ``options``, ``pacing``, ``patches``, ``counters``, ``clients``.
 """
 
 import sys

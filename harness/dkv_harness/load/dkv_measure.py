@@ -1,7 +1,8 @@
-"""A locustfile without users, which ``dkv-harness measure`` names last. It adds dkv's flags, and two hidden ones.
+"""A locustfile without users, which ``dkv-harness measure`` passes to Locust after all others.
 
-Only Locust's own parser knows every abbreviation, configuration file and variable, and the flags that a locustfile
-adds. So ``measure`` asks it what the user has set (``--dkv-describe``), and has it drop settings (``--dkv-unset``).
+It adds dkv's flags and two hidden flags. Only Locust's own parser knows every abbreviation, configuration file and
+environment variable, and the flags that a locustfile adds. So ``measure`` uses ``--dkv-describe`` to ask that parser
+what the user has set, and ``--dkv-unset`` to make it drop settings.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ DESCRIBE = "--dkv-describe"
 
 
 class _Unset(argparse.Action):
-    """Gives options their defaults again. Locust has no flag that undoes a switch of ``locust.conf``."""
+    """An argparse action that resets options to their defaults.
+
+    Locust has no flag that turns off a switch which ``locust.conf`` has turned on.
+    """
 
     def __call__(
         self, parser: Any, namespace: argparse.Namespace, names: Any, option_string: str | None = None
@@ -47,7 +51,11 @@ def _is_for_fleet(options: argparse.Namespace, locustfiles: str) -> bool:
 
 
 def _describe(parser: Any, words: list[str], path: Path, locustfiles: str) -> None:
-    """Write the options that ``words`` set, those that files and variables set, and the words that mean nothing."""
+    """Write to ``path``, as JSON, which options are set and from where.
+
+    It lists the options that the arguments in ``words`` set, those that configuration files and environment variables
+    set, and the arguments that the parser does not recognise.
+    """
     options, unknown = parser.parse_known_args(words)
 
     def given(parse: Any) -> dict[str, Any]:

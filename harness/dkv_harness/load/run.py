@@ -33,16 +33,19 @@ events: Any = locust.events
 """Locust's events, as ``Any`` because its hooks have no types."""
 SEED = 1
 CONNECT_S = 1.0
-"""How long a master that refuses its flags waits for workers, to tell them to quit. They dial ten times a second."""
+"""How long a master with invalid flags waits for workers to connect, so that it can tell them to quit.
+
+Workers try to connect ten times per second.
+"""
 _without_runner: list[Environment] = []
 """The environment of ``run_single_user``. It gets a ``Run`` only if its user needs the cluster."""
 
 
 def attach(environment: Environment, *, waits: bool = False, may_get_host: bool = False) -> Run:
-    """Create ``environment.dkv``, and register it with Locust's hooks.
+    """Create ``environment.dkv``, and register it with Locust's hooks. Raises NoCluster and ValueError.
 
-    Raises NoCluster and ValueError. If ``waits`` is true, a missing cluster is no error: the web UI can name one later.
-    With ``may_get_host``, a listener of the locustfile can.
+    A missing cluster is not an error if ``waits`` is true, because the web UI can name one later. Nor is it with
+    ``may_get_host``, because a listener of the locustfile can still name one.
     """
     if isinstance(environment.runner, WorkerRunner):
         run: Run = WorkerRun(environment)

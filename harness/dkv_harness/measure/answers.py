@@ -1,7 +1,8 @@
-"""Says for each configuration whether the requirement held undisturbed, and in which events it missed. Pure.
+"""Reports for each configuration whether the requirement held before the events, and in which events it did not. Pure.
 
-The verdict stays that of the load tests, which judge most terms over a whole round. So a configuration can fail
-although its undisturbed latency is fine, and pass although a short event missed.
+This does not change the verdict, which comes from the load tests. They evaluate most terms over a whole round. So a
+configuration can fail although its latency before the events is fine, and pass although a term was missed in a short
+event.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def lines(curve: Curve) -> list[str]:
 
 
 def requirement(curve: Curve) -> str:
-    """Return what the rounds required, or ""."""
+    """Return the requirement terms that were checked in the measurement rounds, separated by commas, or ""."""
     return ", ".join(dict.fromkeys(term for row in curve.rows for term in _terms(row)))
 
 
@@ -87,7 +88,10 @@ def _undisturbed(row: Row) -> str:
 
 
 def _in_events(curve: Curve, row: Row) -> list[str]:
-    """Return a clause for each event that missed or was not measured, or else one for all."""
+    """Return a phrase for each event in which a term was missed, or which was not measured.
+
+    If there is no such event, return the single phrase "held in each event".
+    """
     clauses = []
     for number in curve.events:
         if row.missed_in(number):
@@ -100,7 +104,11 @@ def _in_events(curve: Curve, row: Row) -> list[str]:
 
 
 def _outside_windows(curve: Curve, row: Row) -> Iterator[str]:
-    """Yield the terms that no window shows: those that missed elsewhere, as in the warm-up, or cannot be measured."""
+    """Yield phrases on the terms whose results the event windows do not show.
+
+    Those are the terms that were missed only elsewhere, as in the warm-up, and the terms that cannot be measured per
+    window.
+    """
     numbers = (QUIET, *curve.events)
     located = {term for number in numbers for term in row.missed_in(number)}
     measured = {term for number in numbers for term in _measured(row, number)}
@@ -120,7 +128,9 @@ def _measured(row: Row, number: int) -> list[str]:
 
 
 def _misses(row: Row, number: int) -> str:
-    """Return the value of each term that a window missed, and in how many rounds unless in all."""
+    """Describe each term that was missed in window ``number``: its value, and in how many rounds unless it
+    was in all.
+    """
     rounds = len(row.windows(number))
     return ", ".join(
         _value(row, number, term, held=False) + (f" in {count} of {rounds} rounds" if count < rounds else "")
@@ -129,7 +139,11 @@ def _misses(row: Row, number: int) -> str:
 
 
 def _value(row: Row, number: int, text: str, *, held: bool) -> str:
-    """Return what a term measures, and its median over the rounds in which it ``held`` or missed: "p99 30.0 ms"."""
+    """Format a term's measure and its median value in window ``number``, such as "p99 30.0 ms".
+
+    The median is over the rounds in which the term held if ``held`` is true, and otherwise over those in which it was
+    missed.
+    """
     (term,) = parse_requirement(text)
     results = [window.terms[text] for window in row.windows(number) if text in window.terms]
     value = median(math.inf if each.value == "never" else each.value for each in results if each.held is held)

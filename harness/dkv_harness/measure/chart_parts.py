@@ -14,12 +14,12 @@ from dkv_harness.results.plots import Line, Point, Requirement
 from dkv_harness.results.statistics import Spread
 
 LOG_RANGE_MIN = 16
-"""An axis is logarithmic if its greatest value is this many times its least."""
+"""An axis is logarithmic if its maximum value is at least this many times its minimum."""
 LABEL_GAP_MIN = 0.06
 """The share of a full-width axis that a tick's label needs."""
 
 Quantity = Callable[[Row], tuple[Spread | None, bool]]
-"""Returns a row's values, and whether they are in doubt."""
+"""A function that returns a result row's values of one quantity, and whether a warning affects them."""
 
 
 class Axis:
@@ -36,7 +36,10 @@ class Axis:
         self._failed = {row.variant.values[0] for row in rows if row.failures}
 
     def ticks(self, panels: int = 1) -> tuple[tuple[float, str], ...]:
-        """Return a tick for each value. One that is too close to the last label gets none, unless it has failed."""
+        """Return a tick for each value, as a position and a label.
+
+        A tick that is too close to the previous label gets no label. A value whose test failed is always marked FAILED.
+        """
         scaled = {value: math.log(at) if self.is_logarithmic else at for value, at in self.places.items()}
         gap = panels * LABEL_GAP_MIN * (max(scaled.values()) - min(scaled.values()))
         ticks = []
@@ -53,12 +56,12 @@ class Axis:
 
 
 def of_rounds(column: str) -> Quantity:
-    """Return a quantity of whole rounds."""
+    """Return a function that gets ``column`` from a result row, as measured over whole rounds."""
     return lambda row: (row.spread(column), row.is_affected(column))
 
 
 def of_window(number: int, column: str) -> Quantity:
-    """Return a quantity of one event, or of the QUIET window."""
+    """Return a function that gets ``column`` from a result row, for event ``number`` or the baseline window QUIET."""
     return lambda row: (row.event_spread(number, column), row.is_affected("stall_ms"))
 
 
@@ -85,7 +88,10 @@ def lines(curve: Curve, quantity: Quantity, style: wording.Style = wording.KIND_
 
 
 def requirements(curve: Curve, measure: str, events: Sequence[int | None]) -> tuple[Requirement, ...]:
-    """Return a line for each term on ``measure`` of all requests whose ``event`` is among ``events``."""
+    """Return a limit line for each requirement term on ``measure`` that the plot should show.
+
+    Those are the terms that are not restricted to one request name, and whose ``event`` is in ``events``.
+    """
     terms = [term for term in curve.terms if term.measure == measure and not term.name and term.event in events]
     labels: dict[float, list[str]] = {}
     for term in terms:

@@ -1,4 +1,4 @@
-"""Builds the plots of a curve's whole rounds, and its overview. Pure."""
+"""Builds the plots of ``dkv-harness measure`` that cover whole rounds, and the overview image. Pure."""
 
 from __future__ import annotations
 
@@ -15,14 +15,20 @@ from dkv_harness.results.record import MARK, MARK_LEGEND
 from dkv_harness.results.statistics import Spread
 
 KINDS = {wording.READS: "read_", wording.WRITES: "write_", wording.ALL: ""}
-"""The prefix of each kind's columns."""
+"""The prefix of the column names for reads, for writes and for all requests."""
 PERCENTILES = {"p50": "Median latency", "p99": "p99 latency"}
 PER_S = "requests per second"
 HELD_SHARE_MIN = 0.98
-"""A row has held its rate if this share of it succeeded. The ends of a short round move it by about one per cent."""
+"""A configuration has sustained its offered rate if its throughput is at least this share of that rate.
+
+The start and the end of a short round change the throughput by about one per cent.
+"""
 PANELS_MAX = 3
 NOTES_MAX = 6
-"""The most rows whose answers stand below the overview. More would be larger than the picture."""
+"""The maximum number of configurations whose results are listed as text below the overview plot.
+
+More lines would take more space than the plot.
+"""
 
 
 def charts(curve: Curve) -> list[Curves]:
@@ -60,7 +66,10 @@ def _latencies(curve: Curve, percentile: str, title: str) -> Iterator[Curves]:
 def _chart(
     curve: Curve, stem: str, title: str, unit: str, every_line: Sequence[Line], measure: str, finding: str = ""
 ) -> Curves:
-    """``measure`` is that of the terms which are drawn as lines."""
+    """Build one plot from those of ``every_line`` that have points.
+
+    The requirement terms on ``measure``, such as ``p99``, are drawn as limit lines.
+    """
     axis = Axis(curve.rows)
     drawn = tuple(line for line in every_line if line.points)
     return Curves(
@@ -95,7 +104,10 @@ def _searches(curve: Curve) -> str:
 
 
 def overview(curve: Curve, title: str) -> Panels:
-    """Return throughput, latency and the cost of events as one picture, above the answer for each row."""
+    """Return one image with panels for throughput, latency and the impact of events.
+
+    Notes below the panels say for each configuration whether it met the requirement.
+    """
     headings = {"limit": f"limit, {PER_S}"}
     if not _has_one_rate(curve):
         headings["rate"] = PER_S

@@ -9,15 +9,18 @@ from dkv_harness.cluster.configuration.conditions import CPU_MIN
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 
 WORKERS_MAX = 8
-"""Three workers saturate a leader, and each further one takes 100 MB and adds connections."""
+"""The maximum number of Locust workers that ``measure`` starts.
+
+Three workers already saturate a leader, and each further worker takes 100 MB and adds connections.
+"""
 CPU_PER_LOCUST_PROCESS = 0.2
-"""The share of a core at which one Locust process can still saturate a leader."""
+"""The CPU limit of a leader, as a share of a core, up to which a single Locust process can saturate that leader."""
 
 
 def workers(specs: Sequence[ClusterSpec], cores: float) -> int:
-    """Return how many workers fit beside the largest cluster, or 0 for a single process.
+    """Return how many Locust workers fit on the cores that the largest cluster leaves free, or 0 for a single process.
 
-    All values of a curve get the same number, so that the load generator is no second factor.
+    All configurations get the same number, so that the load generator does not vary along with the measured factor.
     """
     taken = max(spec.count * min(spec.cpu or 1, 1) for spec in specs)
     free = min(math.floor(cores - taken), WORKERS_MAX)

@@ -1,7 +1,7 @@
-"""Builds the plots of what a curve's events cost. Pure.
+"""Builds the plots that show how events, such as faults, affected each configuration of ``measure``. Pure.
 
-They show the longest stall, the p99 and the time of the command. Recovery is left to the tables, because it varies by
-seconds between equal rounds.
+They show the longest stall, the p99 and the duration of the event's command. The recovery time is only in the tables,
+because it varies by seconds between identical rounds.
 """
 
 from __future__ import annotations
@@ -21,15 +21,18 @@ from dkv_harness.results.statistics import Spread
 
 HEADINGS = {"stall_ms": "longest stall", "p99_ms": "p99 latency", "command_ms": "time of the command"}
 MEASURES = {"stall_ms": STALL, "p99_ms": "p99"}
-"""The measure of the terms that a panel draws."""
+"""Maps the column that a panel plots to the measure of the requirement terms that the panel shows as limit lines."""
 EVENT_LINES_MAX = 4
-"""The most events in one picture. More lines could not be told apart in a small panel."""
+"""The maximum number of events in one image. More lines could not be distinguished in a small panel."""
 COMMAND_CHARACTERS_MAX = 60
 QUIET_STYLE = replace(wording.KIND_STYLES[wording.ALL], label=UNDISTURBED, marker="s")
 
 
 def pictures(curve: Curve) -> Iterator[Panels]:
-    """Yield the costs of the first events. Further events, and each value of a second factor, get more pictures."""
+    """Yield the images that show the impact of the events, with at most EVENT_LINES_MAX events in each.
+
+    If a second factor is varied, each of its values gets its own images.
+    """
     numbers = list(curve.events)
     parts = [numbers[first : first + EVENT_LINES_MAX] for first in range(0, len(numbers), EVENT_LINES_MAX)]
     second_values = dict.fromkeys(row.variant.values[1:] for row in curve.rows)
@@ -47,13 +50,13 @@ def pictures(curve: Curve) -> Iterator[Panels]:
 
 
 def are_all_in(overview: Panels, curve: Curve) -> bool:
-    """Whether the overview shows all that ``pictures`` does."""
+    """Whether the ``overview`` image already has all the event plots that ``pictures`` would yield."""
     has_each_panel = HEADINGS.keys() <= {panel.stem for panel in overview.panels}
     return has_each_panel and len(curve.factors) == 1 and len(curve.events) <= EVENT_LINES_MAX
 
 
 def for_overview(curve: Curve) -> tuple[list[Curves], list[str]]:
-    """Return the panels that sum up all events, the most important first, and remarks on what they leave out."""
+    """Return the overview's panels that summarise all events, most important first, and notes on what they omit."""
     if len(curve.factors) > 1:
         return _of_worst_events(curve), [*filter(None, [listed(curve), _endless(curve.rows, [*curve.events])])]
     numbers = sorted(curve.events, key=lambda number: -max(row.event_p99_ms(number) for row in curve.rows))
@@ -101,7 +104,11 @@ def _of_worst_events(curve: Curve) -> list[Curves]:
 
 
 def _panel(axis: Axis, stem: str, heading: str, lines: Sequence[Line], required: tuple[Requirement, ...]) -> Curves:
-    """An event's times can be a hundred times the undisturbed ones, and its y axis is then logarithmic."""
+    """Build one panel of event times.
+
+    Its y axis is logarithmic if the times span a wide range, since times in an event can be a hundred times the
+    baseline.
+    """
     times_ms = [point.y.median for line in lines for point in line.points if math.isfinite(point.y.high)]
     times_ms += [requirement.y for requirement in required]
     is_logarithmic = bool(times_ms) and 0 < LOG_RANGE_MIN * min(times_ms) <= max(times_ms)
@@ -112,7 +119,10 @@ def _panel(axis: Axis, stem: str, heading: str, lines: Sequence[Line], required:
 
 
 def _endless(rows: Sequence[Row], numbers: Sequence[int]) -> str:
-    """Return a remark on the stalls that did not end in some round, or else on such recoveries. No mark shows them."""
+    """Return a note that names the stalls that never ended in some round, since the plot cannot show them.
+
+    If there are none, the note names the recoveries that never ended. If there are none either, return "".
+    """
     for column, name in (("stall_ms", "stall"), ("recovery_ms", "recovery")):
         places = []
         for row in rows:

@@ -25,11 +25,14 @@ from dkv_harness.runtime.masking import hide_arguments, masked
 from dkv_harness.systems import registry
 
 VALUES_MAX = 12
-"""The most values of a curve. They take half an hour, and more would not fit a plot's axis."""
+"""The maximum number of values of the varied factor.
+
+Measuring that many takes half an hour, and more would not fit on a plot's axis.
+"""
 LINES_MAX = len(wording.SERIES_STYLES)
-"""The most values of a second factor. More lines could not be told apart."""
+"""The maximum number of values of a second factor. Each is a line in the plots, and more could not be distinguished."""
 USERS_MAX = 100_000
-"""One machine has no ports for more connections."""
+"""The maximum number of users. One machine does not have enough ports for more connections."""
 KEYS_FLAG = "--dkv-keys"
 RATE_FLAG = "--dkv-rate"
 USERS_FLAG = "--users"
@@ -156,7 +159,7 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """A value of each varied factor, with the cluster and the load test's flags that they stand for."""
+    """One configuration to measure: a value of each varied factor, and the resulting cluster and load test flags."""
 
     values: tuple[Value, ...]
     spec: ClusterSpec
@@ -168,7 +171,9 @@ class Variant:
 
     @property
     def sets_pace(self) -> bool:
-        """Whether a factor decides how much load there is, so that no limit is needed to choose a rate."""
+        """Whether a factor fixes the rate or the number of users, so that no search for the limit is needed to choose a
+        rate.
+        """
         return RATE_FLAG in self.load_flags or USERS_FLAG in self.load_flags
 
     def folder(self, run: str) -> str:
@@ -177,9 +182,10 @@ class Variant:
 
 
 def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: int = 0) -> list[Variant]:
-    """Return a variant for each combination of the values of one or two ``--vary``, line by line. Raises UsageError.
+    """Return a ``Variant`` for each combination of the values of one or two ``--vary`` options. Raises UsageError.
 
-    ``fixed`` has the text of each factor that an option has fixed.
+    They are grouped by the value of the second factor. ``fixed`` has the value, as text, of each factor that an option
+    has fixed.
     """
     factors: dict[str, dict[str, Value]] = {}
     for vary, count_max in zip(varied, (VALUES_MAX, LINES_MAX), strict=False):

@@ -1,4 +1,4 @@
-"""A curve: the result records of its runs, and the quantities that it takes from them. Pure."""
+"""``Curve`` holds the results of all runs of ``dkv-harness measure``, and computes statistics from them. Pure."""
 
 from __future__ import annotations
 
@@ -17,12 +17,18 @@ from dkv_harness.results.record import Affects, EventResult, Limit, Requests, Re
 from dkv_harness.results.statistics import Spread
 
 COMMON_SHARE = 0.5
-"""The common rate is this share of the lowest limit. Nearer to a limit, latency is mostly the length of a queue."""
+"""All configurations are measured at one common rate, which is this share of the lowest throughput limit among them.
+
+Closer to a limit, latency would mostly reflect the length of a queue.
+"""
 CLUSTER = "the cluster"
 
 
 class Column(NamedTuple):
-    """A quantity of a round: its heading, the warnings that affect it, and how a record gives it."""
+    """One quantity that is measured in each round.
+
+    It has a heading, the kind of warning that affects it, and a function that reads it from a round's ``Result``.
+    """
 
     heading: str
     kind: Affects | None
@@ -60,15 +66,15 @@ USAGE = {
     "node_cpu_per_cent": Column("node CPU %", None, _of_busiest_node("cpu", 100)),
     "node_memory_mib": Column("node MiB", None, _of_busiest_node("memory_bytes", 2**-20)),
 }
-"""The highest mean CPU of any node, and the highest peak of memory."""
+"""The columns on resource usage: the highest mean CPU of any node, and the highest peak memory of any node."""
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND | USAGE
 """The quantities by their names in the CSV file."""
 OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms", "p99_ms": "p99 ms"}
 """The quantities of each event, with their headings."""
 QUIET = 0
-"""The number of the window before the first event."""
+"""The window number of the baseline, which is the period before the first event."""
 UNDISTURBED = "undisturbed"
-"""The name of that window."""
+"""The label of the baseline window before the first event, in tables and plots."""
 LIMIT = "limit_per_s"
 RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 ratio", "p99_ms": "p99 ratio"}
 """The quantities whose ratio to the first row is shown, with the headings of those columns."""
@@ -103,7 +109,7 @@ class Row:
 
     @property
     def bottleneck(self) -> str:
-        """The subject of the limit's ``limited_by``, such as "the machine"."""
+        """What limited the throughput, such as "the machine": the first phrase of ``Limit.limited_by``, or ""."""
         return self.limit.limited_by.partition(":")[0].partition(",")[0] if self.limit else ""
 
     @property
@@ -122,13 +128,15 @@ class Row:
         return [run.events[number - 1] for run in self.rounds if number <= len(run.events)]
 
     def event_spread(self, number: int, column: str) -> Spread | None:
-        """Return one of the times of ``windows`` over the rounds."""
+        """Return the median and range over the rounds of the time ``column``, such as ``stall_ms``, in window
+        ``number``.
+        """
         times_ms = [window.time_ms(column) for window in self.windows(number)]
         known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
         return statistics.spread(known_ms) if known_ms else None
 
     def stall_spread(self, number: int, name: str) -> Spread | None:
-        """Return the stall of one request name in ``windows`` over the rounds."""
+        """Return the median and range over the rounds of one request name's stall in window ``number``."""
         stalls_ms = [window.stalls_by_name_ms[name] for window in self.windows(number) if name in window.stalls_ms]
         return statistics.spread(stalls_ms) if stalls_ms else None
 
@@ -142,7 +150,7 @@ class Row:
         return values.median if values else 0
 
     def missed_in(self, number: int) -> Counter[str]:
-        """Return in how many of these ``windows`` each term was missed."""
+        """Count, for each requirement term, the rounds in which it was missed in window ``number``."""
         return Counter(term for window in self.windows(number) for term, own in window.terms.items() if not own.held)
 
     @property
@@ -151,7 +159,9 @@ class Row:
         return min((run.stored_keys for run in self.runs.values() if run.stored_keys is not None), default=None)
 
     def value(self, column: str) -> float | None:
-        """Return the LIMIT, or the median of a quantity of COLUMNS."""
+        """Return the row's throughput limit if ``column`` is LIMIT, and otherwise that column's median over
+        the rounds.
+        """
         if column == LIMIT:
             return self.limit_per_s
         values = self.spread(column)
@@ -163,7 +173,10 @@ class Row:
 
     @property
     def diagnosis(self) -> Diagnosis | None:
-        """The cause that most rounds name, with the first such round's sentence; None without rounds."""
+        """The cause of the latency that more than half of the rounds diagnosed, as the first such round described it.
+
+        If no cause has a majority, the result says that the rounds disagree. It is None if there are no rounds.
+        """
         found = [result.diagnosis for result in self.rounds]
         if not found:
             return None
@@ -183,12 +196,15 @@ class Row:
 
 @dataclass
 class Curve:
-    """A row for each variant. ``rate_per_s`` is the rate that ``measure`` gives to all rounds, if it gives one."""
+    """The results of ``dkv-harness measure``, with one row for each measured configuration.
+
+    ``rate_per_s`` is the request rate of all rounds, or None if ``measure`` sets no common rate.
+    """
 
     rows: list[Row]
     rate_per_s: float | None = None
     warnings: list[str] = field(default_factory=list)
-    """Those that belong to no single run."""
+    """The warnings that apply to the whole measurement and not to a single run."""
     cpu_to_try: float | None = None
     """A ``--cpu`` that would leave enough of this machine to Locust."""
     is_complete: bool = False
@@ -205,7 +221,9 @@ class Curve:
         return self.rate_per_s or row.variant.load_flags.get(RATE_FLAG)
 
     def ratio(self, row: Row, column: str) -> float | None:
-        """Return a row's median of a quantity, or its LIMIT, divided by that of the first row; None if one lacks it."""
+        """Return a row's value of ``column`` divided by that of the first row, or None if either row has no
+        such value.
+        """
         first = self.rows[0].value(column)
         value = row.value(column)
         if not first or value is None or math.isinf(first):
@@ -214,7 +232,7 @@ class Curve:
 
     @property
     def lacks_preload(self) -> bool:
-        """Whether a run began without its keys, as one of a locustfile's own users does by default."""
+        """Whether any run started without preloaded keys. That is the default for a locustfile's own user classes."""
         loads = (run.load for row in self.rows for run in row.runs.values())
         return any(load and not load.observed.is_preloaded for load in loads)
 
@@ -251,7 +269,9 @@ class Curve:
 
 
 def common_rate(rows: Iterable[Row]) -> float | None:
-    """Return a round rate that all variants with a limit hold easily, or None if none has a limit."""
+    """Return a rounded request rate that all configurations can easily sustain, or None if no limit was found
+    for any.
+    """
     limits = [row.limit_per_s for row in rows if row.limit_per_s]
     if not limits:
         return None

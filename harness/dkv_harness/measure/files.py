@@ -1,4 +1,7 @@
-"""The names in a curve's directory, which has a folder for each variant, and in that a folder for each run."""
+"""The file names in the output directory of ``measure``.
+
+That directory has a folder for each configuration, which in turn has a folder for each run.
+"""
 
 CSV = "curve.csv"
 SEARCH = "limit"

@@ -1,7 +1,8 @@
-"""Turns what the user asks of Locust into its arguments for the two kinds of run: a search for the limit, and a round.
+"""Builds Locust's command-line arguments for the two kinds of run of ``measure``.
 
-The words after ``--`` go to every run as they are. After them come the options that ``measure`` decides, which win.
-A search chooses its own rates and length, and has no events.
+One kind searches for the throughput limit, and the other is a measurement round. The user's arguments after ``--`` are
+passed to every run unchanged. The options that ``measure`` sets come after them, and so take precedence. A search
+chooses its own rates and duration, and has no events.
 """
 
 from __future__ import annotations
@@ -28,15 +29,21 @@ ROUND_S = 10
 SEARCH_STEPS = 8
 """About how many steps a search takes."""
 RESERVED = ("dkv_out", "dkv_run_dir", "dkv_find_limit", "dkv_nodes", "dkv_system", "master", "worker", "headful")
-"""The options that would take the cluster, the kind of run or its files out of the hands of ``measure``."""
+"""The Locust options that the user must not set, because ``measure`` controls the cluster, run mode and output."""
 ONLY_TYPED = ("locustfile", "host", "run_time", "dkv_rate")
-"""The options that count only after ``--``. In ``locust.conf`` they describe a project's usual test, and no curve."""
+"""The options that apply only if they are given after ``--`` on the command line.
+
+In ``locust.conf`` they are ignored, because there they describe a project's usual test and not this measurement.
+"""
 PER_RUN = ("run_time", "dkv_rate", "dkv_require")
 """The options that differ between a search and a round."""
 OF_WORKERS = ("processes", "master_bind_host", "master_bind_port", "master_host", "master_port")
 OUTPUT_FILES = {"csv_prefix": "--csv", "html_file": "--html", "json_file": "--json-file", "logfile": "--logfile"}
 OUTPUT_FOLDER = "locust"
-"""A run's folder for Locust's own files. Beside dkv's, ``--html report.html`` would overwrite one."""
+"""The subfolder of a run for Locust's own output files.
+
+In the same folder as dkv's files, ``--html report.html`` would overwrite dkv's report.
+"""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -46,7 +53,10 @@ class Settings(msgspec.Struct, frozen=True):
     configured: dict[str, Any] = {}
     unknown: list[str] = []
     is_for_fleet: bool = False
-    """Whether the users are a fleet. A rate is then its writer's, and the number of users is its size."""
+    """Whether the users are ``FleetUser`` instances.
+
+    The rate is then that of the fleet's writer, and the number of users is the size of the fleet.
+    """
 
 
 def locustfiles(words: Sequence[str]) -> str:
@@ -57,7 +67,10 @@ def locustfiles(words: Sequence[str]) -> str:
 
 
 class LocustWords:
-    """The arguments of every run. Raises UsageError for settings that the load test of any variant would refuse."""
+    """Builds Locust's command-line arguments for each run of ``measure``.
+
+    The constructor raises UsageError for settings that the load test of any configuration would refuse.
+    """
 
     def __init__(self, words: Sequence[str], settings: Settings, variants: Sequence[Variant]) -> None:
         typed = settings.typed
@@ -101,7 +114,7 @@ class LocustWords:
             self._check_closed_loop(options)
         self.step_s: float = options.dkv_step_time + 1
         self.round_s = self._round_s(options.dkv_event_time)
-        """``step_s`` and ``round_s`` are about how long a step of a search and a round make load."""
+        """``step_s`` and ``round_s`` are the approximate durations of the load in one search step and in one round."""
 
     def _check_closed_loop(self, options: argparse.Namespace) -> None:
         if options.dkv_rate or options.dkv_ramp:
@@ -133,12 +146,16 @@ class LocustWords:
 
     @property
     def allows_workers(self) -> bool:
-        """Whether ``measure`` may start workers. A user's own closed loop may rely on the globals of one process."""
+        """Whether ``measure`` may start Locust workers.
+
+        It may not if the user has set worker options. Nor may it for a closed loop or a fleet from the user's own
+        locustfile, which may rely on the global variables of a single process.
+        """
         is_own_closed_loop = (self._is_closed_loop or self.is_for_fleet) and "locustfile" in self._given
         return not is_own_closed_loop and self._given.keys().isdisjoint(OF_WORKERS)
 
     def notices(self) -> Iterator[str]:
-        """Yield a sentence for each setting that is not applied as it stands."""
+        """Yield a message for each of the user's settings that ``measure`` ignores or changes."""
         for name in self._overridden:
             advice = "`measure` reads it only after --" if name in ONLY_TYPED else "`measure` decides it"
             yield f"{_flag_of(name)} from Locust's configuration (locust.conf, LOCUST_*) is overridden: {advice}"
@@ -150,7 +167,11 @@ class LocustWords:
         return words + [f"--dkv-require={term.text}" for term in self._plan.terms if term.event is None]
 
     def for_round(self, variant: Variant, folder: Path, rate_per_s: float | None, *, has_limit: bool) -> list[str]:
-        """``rate_per_s`` is the rate of all variants, if they share one. ``has_limit`` says that there was a search."""
+        """Return Locust's arguments for one measurement round of ``variant``.
+
+        ``rate_per_s`` is the rate of all variants, if they share one. ``has_limit`` says that a search for the limit
+        was run before.
+        """
         words = self._common(variant, folder, *(["dkv_step_time"] if has_limit else []))
         if "run_time" in self._given or not self._plan.events:
             words.append(f"--run-time={self.round_s:.0f}s")
@@ -167,7 +188,10 @@ class LocustWords:
         return words
 
     def _for_closed_loop(self, users: int) -> Iterator[str]:
-        """Start all users at once, and let dkv's own send without pauses, so that their number is the concurrency."""
+        """Yield the flags that make the number of users equal to the concurrency.
+
+        They start all users at once, and make dkv's user classes send without pauses.
+        """
         if "spawn_rate" not in self._given:
             yield f"--spawn-rate={users}"
         if "dkv_think_time" not in self._given and "locustfile" not in self._given and not self.is_for_fleet:

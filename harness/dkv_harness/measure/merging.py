@@ -26,7 +26,7 @@ class _Warning(NamedTuple):
 
 
 def warnings(rows: Sequence[Row]) -> list[str]:
-    """Return a line for each wording, which begins with the runs that gave it."""
+    """Return one line for each group of warnings that differ only in numbers, prefixed with the runs that gave them."""
     by_words: dict[tuple[str, ...], list[_Warning]] = {}
     for row in rows:
         for name, result in row.runs.items():

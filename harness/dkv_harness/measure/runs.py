@@ -38,7 +38,7 @@ LOOPBACK = "127.0.0.1"
 POLL_S = 0.1
 SLACK_S = 300.0
 SLACK_FACTOR = 5
-"""Locust is given SLACK_FACTOR times its expected time, and SLACK_S more. After that it is taken to hang."""
+"""Locust's timeout is SLACK_FACTOR times its expected duration, plus SLACK_S. After that it is assumed to hang."""
 
 
 class Unpaced(HarnessError):
@@ -46,10 +46,10 @@ class Unpaced(HarnessError):
 
 
 def settings(words: Sequence[str]) -> Settings:
-    """Ask Locust what these words and its configuration set. Raises UsageError if it refuses them.
+    """Ask Locust which options the arguments ``words`` and its configuration set. Raises UsageError if it rejects them.
 
-    An exception in a locustfile is no refusal, since the file may need the cluster as soon as it is imported. Locust
-    is then asked without that file, whose own flags it cannot know.
+    An exception in a locustfile does not count as a rejection, since the file may need the cluster as soon as it is
+    imported. Locust is then asked again without that file, and cannot know the flags that the file adds.
     """
     hide_arguments(words)
     with tempfile.TemporaryDirectory(prefix="dkv-") as folder:
@@ -72,7 +72,10 @@ def settings(words: Sequence[str]) -> Settings:
 
 
 def for_workers(count: int) -> list[str]:
-    """Return the words that start so many workers. By default, Locust's master has a fixed port on all addresses."""
+    """Return Locust's arguments for starting ``count`` workers, with the master on a free loopback port.
+
+    By default, Locust's master listens on a fixed port on all addresses.
+    """
     if not count:
         return []
     with socket.create_server((LOOPBACK, 0)) as probe:
@@ -84,7 +87,10 @@ def for_workers(count: int) -> list[str]:
 async def run(
     spec: ClusterSpec, words: Sequence[str], folder: Path, expected_s: float, on_step: Callable[[SearchStep], None]
 ) -> Result:
-    """Return the record that Locust has kept in ``folder``, passed or not. Raises HarnessError if it has kept none."""
+    """Run one load test on a new cluster, and return the result that it saved in ``folder``, whether it passed or not.
+
+    Raises HarnessError if it saved no result.
+    """
     run_dir = RunDir(folder / CLUSTER)
     cluster = _dkv_cluster if spec.system == DKV else _other_cluster
     async with cluster(spec, run_dir) as (flags, variables):

@@ -24,11 +24,17 @@ from dkv_harness.runtime.terminal import clean
 
 RUN_OVERHEAD_S = 9.0
 NODE_START_S = 1.0
-"""About what a run takes on two cores beside its load: for Locust's start, the fill and the report, and for a node."""
+"""The approximate time that a run takes on two cores, apart from its load.
+
+RUN_OVERHEAD_S covers Locust's start, the preload and the report. NODE_START_S is added for each node.
+"""
 
 
 class Estimate:
-    """The time that the remaining runs of one kind will take: by a guess, and once one has ended by their mean."""
+    """Estimates the time that the remaining runs of one kind will take.
+
+    It uses ``guess_s`` for each run until the first has ended, and then the mean of the finished runs.
+    """
 
     def __init__(self, count: int, guess_s: float) -> None:
         self.count = count
@@ -41,7 +47,10 @@ class Estimate:
 
 
 class Series:
-    """A search for each row if ``finds_limits``, and then the rounds. Each run's record goes into its row at once."""
+    """Performs the runs of ``measure``: a search for each row's limit if ``finds_limits``, and then the rounds.
+
+    Each run's result is stored in its row as soon as the run ends.
+    """
 
     def __init__(
         self, curve: Curve, locust: LocustWords, out: Path, *, rounds: int, finds_limits: bool, workers: int
@@ -92,7 +101,9 @@ class Series:
         return f"about {math.ceil((self._of_searches.left_s + self._of_rounds.left_s) / 60)} min"
 
     async def _find_limits(self) -> list[Row]:
-        """Search, choose the rate of the rounds, and return the rows that get rounds."""
+        """Search for each row's throughput limit, choose the rate of the rounds, and return the rows that will get
+        rounds.
+        """
         curve = self._curve
         for row in curve.rows:
             words = self._locust.for_search(row.variant, self._out / row.variant.folder(SEARCH))

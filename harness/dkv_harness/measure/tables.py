@@ -1,4 +1,4 @@
-"""A curve as text: its tables, the remarks below them, and the records of its CSV file. Pure."""
+"""Formats the results of ``measure`` as text tables with notes, and as the records of the CSV file. Pure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from dkv_harness.results.statistics import Spread, spread
 from dkv_harness.runtime.terminal import table
 
 SHORT_OF_CPU = ("the machine", "the load generator")
-"""The limits that a lower ``--cpu`` gets around."""
+"""The bottlenecks that can be avoided by giving the nodes less CPU with ``--cpu``."""
 NAME_PERCENTILES = ("p50", "p99", "max")
 
 
@@ -48,7 +48,10 @@ def overall(curve: Curve) -> list[list[str]]:
 
 
 def _ratio_cells(curve: Curve, row: Row) -> dict[str, str]:
-    """Return the ratios to the first row. Throughput has none at a rate that all rows were given."""
+    """Return the table cells with this row's ratios to the first row.
+
+    Throughput gets no ratio if all rows were offered the same rate.
+    """
     cells = {}
     for column, heading in RATIOS.items():
         ratio = curve.ratio(row, column)
@@ -118,7 +121,10 @@ def _event_grid(
 
 
 def _time_cell(row: Row, values: Spread | None, marked_like: str) -> str:
-    """Format a time over the rounds. It gets a mark if the column ``marked_like`` has one."""
+    """Format a time as its median and range over the rounds.
+
+    MARK is appended if a warning affects the column ``marked_like``.
+    """
     if values is None:
         return wording.NOTHING
     text = wording.number(values.median) if values.count == 1 else wording.spread(values)
@@ -156,7 +162,7 @@ def _cells(curve: Curve, row: Row, columns: Iterable[str]) -> dict[str, str]:
 
 
 def text(curve: Curve) -> str:
-    """Return the tables with aligned columns, and all that is to be said about them."""
+    """Return the tables with aligned columns, followed by their notes and the results of the requirement."""
     lines = []
     for cells in filter(None, (overall(curve), by_kind(curve), usage(curve))):
         lines += [*table(cells, 0), ""]
@@ -199,7 +205,7 @@ def remarks(curve: Curve) -> Iterator[str]:
 
 
 def _other_limits(curve: Curve) -> Iterator[str]:
-    """Yield what was a limit in place of the cluster, and what would help."""
+    """Yield notes on the rows whose throughput was limited by something other than the cluster, with advice."""
     groups: dict[str, list[Row]] = {}
     for row in curve.rows:
         if row.bottleneck not in ("", CLUSTER):
@@ -229,7 +235,7 @@ def pace(curve: Curve) -> str:
 
 
 def question(curve: Curve) -> str:
-    """Return the heading of ``answers.lines``."""
+    """Return the heading for the lines that say whether each configuration met the requirement (``answers.lines``)."""
     required = answers.requirement(curve)
     return f"Requirement {required}, {pace(curve).lower()}" if required else pace(curve)
 

@@ -16,19 +16,25 @@ from dkv_harness.report.operations import READS, answered, describe, shown
 from dkv_harness.report.recording import Recording
 
 ONSET = "onset_s"
-"""The field of a check's ``detail`` which says that its time is the start of a lasting problem."""
+"""The field of a check's ``detail`` whose presence means that the check's time is the start of a lasting problem."""
 STALLED = "stalled_nodes"
-"""The field of a check's ``detail`` with the nodes that have not served since the onset."""
+"""The field of a check's ``detail`` that lists the nodes which have served no request since the problem began."""
 SHOWN_MAX = 8
 VIOLATIONS_MAX = 10
-"""Each violation costs a pass over the history, and a checked history may have one for each of its keys."""
+"""The maximum number of violations for which related operations are collected.
+
+Each costs one pass over the history, and a history may have a violation for each of its keys.
+"""
 GROWING = ("append", "set")
 """The models whose values only gain elements."""
 FORWARDING = "A follower forwards a write to its leader, so a wrong write may be the fault of either node."
 
 
 def related_operations(recording: Recording, check: Check) -> list[str]:
-    """Return a line for each of the last writes to a violation's key, or for the first failures since its onset."""
+    """Return lines on the operations that may explain a violation.
+
+    They are the last writes to the violation's key. For a lasting problem, they are the first failures since it began.
+    """
     violations = (each for each in recording.verdict.checks if each.validity is Validity.INVALID)
     if check not in islice(violations, VIOLATIONS_MAX):
         return []
@@ -55,7 +61,10 @@ def _on_key(recording: Recording, check: Check) -> list[Operation]:
 
 
 def _lacking(check: Check) -> str:
-    """Name the elements of an earlier read that the wrong read of a list or set lacks. Long values are shown cut."""
+    """Return a sentence that names the elements which a wrong read of a list or set lacks, or "".
+
+    It compares that read with an earlier read. The sentence is needed because long values are shown truncated.
+    """
     proof = summary.story(check)
     wrong = summary.culprit(check, proof)
     lists = [each for each in proof if each.f in READS and isinstance(each.result, list | tuple)]
@@ -68,7 +77,10 @@ def _lacking(check: Check) -> str:
 
 
 def _first_failures(recording: Recording, check: Check) -> list[Operation]:
-    """Return the first failure of each node, kind and error since the onset, at the stalled nodes."""
+    """Return the first failed operations at the stalled nodes since the problem began.
+
+    There is one for each combination of node, kind of operation and error.
+    """
     if STALLED not in check.detail or check.time_s is None:
         return []
     first: dict[tuple[str | None, str, str | None], Operation] = {}

@@ -1,6 +1,6 @@
-"""Puts the fields of a manifest, of a verdict's statistics and of a check's detail into words. Pure.
+"""Formats the fields of a manifest, of a verdict's statistics and of a check's detail as readable text. Pure.
 
-A field's name ends with its unit, so a new field needs no entry here.
+A field's unit is taken from the end of its name, so a new field needs no entry in this module.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ LABELS = {
     "latest_s": "longest delay",
     "by": "checked by",
 }
-"""The fields whose names would not be understood."""
+"""Readable labels for the fields whose own names a reader would not understand."""
 
 
 def rows(fields: Mapping[str, Any]) -> list[tuple[str, str]]:

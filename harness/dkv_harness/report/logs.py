@@ -158,7 +158,7 @@ def _in_order(newest_first: Iterable[Line]) -> Iterator[Line]:
 
 
 def _cost(line: Line) -> int:
-    """Return the bytes that the line takes in the page, where ``<`` is escaped to six."""
+    """Return the number of bytes that the line takes in the HTML page, where each ``<`` is escaped to six bytes."""
     return ROW_BYTES + len(json.dumps(line.text)) + 5 * line.text.count("<")
 
 

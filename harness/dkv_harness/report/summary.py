@@ -22,9 +22,12 @@ from dkv_harness.runtime.terminal import duration
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
 RERUNS = 10
-"""The tries that are suggested for a violation. They find one that shows in every fourth run 94 times in 100."""
+"""The number of reruns that the report suggests for reproducing a violation.
+
+Ten reruns have a 94 % chance of reproducing a violation that occurs in one run out of four.
+"""
 STEPS = "last_steps"
-"""The key in a verdict's statistics of the lines that tell the last episode."""
+"""The key in a verdict's statistics whose value is the lines that describe the steps of the run's last episode."""
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults", STEPS})
 
 
@@ -186,7 +189,10 @@ def particulars(recording: Recording) -> dict[str, Any]:
 
 
 def set_up(recording: Recording) -> list[tuple[str, str]]:
-    """Return the rows of the page's last table. What the page's top shows, and what was switched off, is left out."""
+    """Return the rows of the report's last table, which describes the run's set-up.
+
+    It omits the fields that the top of the page already shows, and the options that were switched off.
+    """
     given = {**recording.manifest, **particulars(recording), "command": command(recording)}
     given["planned operations"] = given.pop("late", None)
     above = {*dict(facts(recording)), "again", "backups", "operations", "elapsed_s"}

@@ -33,7 +33,10 @@ LAST_MESSAGES = 6
 Lines and messages are per node. With five nodes they fill two screens of a CI log.
 """
 FIRST_FAULTS = 2
-"""How many faults are shown after an onset. Later ones met a cluster that had the problem already."""
+"""How many faults are shown after the start of a lasting problem.
+
+Later faults hit a cluster that already had the problem.
+"""
 ALIKE_MAX = 3
 """How many lines are kept of a series of log lines that differ only in numbers.
 
@@ -43,13 +46,16 @@ LINE_CHARS_MAX = 300
 """Longer log lines are cut, except a node's last one, which may be the traceback of a crash."""
 STATE_LINE = re.compile(r"logger=dkv\.(raft|cluster)\b")
 STATE_LINES = 4
-"""How many of a dkv node's lines on Raft, storage and membership are added from before its last lines.
+"""How many earlier log lines on Raft, storage and membership are shown in addition to a dkv node's last lines.
 
-They are rare and often show the cause, but a restart or some failed requests suffice to displace them.
+Such lines are rare and often show the cause, but a restart or a few failed requests push them out of the last lines.
 """
 FURTHER_VIOLATIONS = 2
 APART_S = 3.0
-"""So many further violations get their own faults and log lines, if they are APART_S away from those shown."""
+"""Up to FURTHER_VIOLATIONS more violations get their own sections with faults and log lines.
+
+Each must be at least APART_S away from the violations that are already shown.
+"""
 
 
 def render(recording: Recording) -> str:
@@ -241,7 +247,7 @@ def _fault_lines(band: statistics.Band, *, is_on: bool) -> list[str]:
 
 
 def _first_lines(recording: Recording, moment_s: float) -> list[str]:
-    """Format each node's first log lines after those of ``_last_lines``."""
+    """Format each node's first log lines after ``moment_s``, which continue where ``_last_lines`` ends."""
     later = [line for line in recording.logs.lines if not line.is_message and line.time_s > moment_s + LOG_POLL_S]
     lines = []
     for node in sorted({line.node for line in later}, key=by_number):

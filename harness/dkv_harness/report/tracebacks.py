@@ -9,14 +9,20 @@ from dkv_harness.report.logs import Line
 
 INNERMOST_LAST = "Traceback (most recent call last)"
 INNERMOST_FIRST = ("Fatal Python error", "panic:", "fatal error:", 'Exception in thread "')
-"""How the tracebacks of Python's faulthandler, of Go and of Java begin."""
+"""The first words of the tracebacks that list the innermost frame first: those of Python's faulthandler, Go
+and Java.
+"""
 CRASHED_THREAD = "Current thread "
 """Marks the thread that got the signal. faulthandler lists others before it."""
 CHAINED = ("During handling of the above exception", "The above exception was the direct cause")
 
 
 def last_lines(lines: Sequence[Line], count: int) -> list[Line]:
-    """Return the last ``count`` lines. A traceback among them gets as many more, for its innermost frames."""
+    """Return the last ``count`` lines of a log.
+
+    If the log ends with a traceback, return the ``count`` lines before it, followed by up to ``count`` lines of its
+    innermost frames.
+    """
     start = _start_of_last_traceback(lines)
     traceback = [line for line in lines[start:] if line.text]
     ends_with_frames = any(line.text[0].isspace() for line in traceback[-count:])
@@ -26,7 +32,10 @@ def last_lines(lines: Sequence[Line], count: int) -> list[Line]:
 
 
 def _start_of_last_traceback(lines: Sequence[Line]) -> int:
-    """Return the place of its first line, or the end if there is none. A chain of exceptions counts as one."""
+    """Return the index of the first line of the last traceback, or ``len(lines)`` if there is none.
+
+    A chain of exceptions counts as one traceback.
+    """
     start = len(lines)
     previous = ""
     for place, line in enumerate(lines):

@@ -18,15 +18,20 @@ GENERATOR_SHARE_MAX = 0.8
 """The share of a core that a generator may use. Above it, requests wait in the generator and distort the results."""
 MACHINE_SHARE_MAX = 0.85
 CORE_WAIT_SHARE_MIN = 0.1
-"""A machine is full if its cores are busier than MACHINE_SHARE_MAX, and a process of the test waits for one for
-CORE_WAIT_SHARE_MIN of the time. The first share stays below 1, since processes that wait for each other leave gaps.
+"""Thresholds for deciding that a machine has no CPU to spare.
+
+Its cores must be busier than MACHINE_SHARE_MAX, and a process of the test must wait for a core for CORE_WAIT_SHARE_MIN
+of the time. MACHINE_SHARE_MAX is below 1 because processes that wait for each other leave the cores briefly idle.
 """
 OTHERS_SHARE_MIN = 0.25
-"""The share of all cores from which other programs can distort a test. The counters are exact to about 0.05."""
+"""If other programs use at least this share of all cores, they can distort a test.
+
+The counters are accurate to about 0.05.
+"""
 
 
 class Limiter(StrEnum):
-    """The values of ``cause`` in a manifest."""
+    """The possible causes of a test's latency. The values are those of the field ``cause`` in a manifest."""
 
     DISK = "disk"
     NETWORK = "network"
@@ -42,30 +47,36 @@ class Diagnosis(msgspec.Struct, frozen=True):
     cause: Limiter = Limiter.UNCLEAR
     sentence: str = "no measured quantity stands out"
     requests: str = ""
-    """The requests that it is about: "reads", "writes", or a name of the requirement."""
+    """The requests that the diagnosis is about: "reads", "writes", or a request name from the requirement."""
     measure: str = ""
-    """What they missed, such as "p99"; "" if they are those with most of the waiting time."""
+    """The measure of the requirement that these requests missed, such as "p99".
+
+    It is "" if the requests were instead chosen because they account for most of the waiting time.
+    """
     node: str = ""
     event: str = ""
     """The node and the event in which the slow requests are concentrated, if there is one."""
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """One node's means. CPU is in cores, waits are shares of the time, and None is a quantity that was not seen."""
+    """One node's mean resource usage over a period.
+
+    CPU is in cores, and waits are shares of the time. None means that a quantity was not measured.
+    """
 
     cpu: float | None = None
     cpu_limit: float | None = None
     core_wait: float | None = None
     throttled: float | None = None
-    """By ``--cpu`` or ``slow-cpu``."""
+    """The share of the time for which the node was throttled by the testbed's ``--cpu`` limit or ``slow-cpu`` fault."""
     quota: float | None = None
     quota_throttled: float | None = None
     """The CPU quota of the node's container, which other processes may share, and how often it was used up."""
     fsync_ms: float | None = None
     commit_ms: float | None = None
-    """Only a leader has commits."""
+    """The mean time to commit a log entry. It is None unless the node was a leader."""
     round_trip_ms: float | None = None
-    """To the farthest of the peers that a majority needs."""
+    """The mean round trip time to the slowest of the peers that the node needs for a majority."""
     loop_lag_ms: float | None = None
     memory_bytes: int | None = None
     """The peak of its resident memory, which is read about once per second."""
@@ -83,7 +94,10 @@ Nodes = Mapping[str, NodeProfile]
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A fault that was active before the test began. ``slows`` is the disk or the network, if it slows one of them."""
+    """A fault that was already active before the test began.
+
+    ``slows`` names the disk or the network if the fault slows one of them.
+    """
 
     sentence: str
     slows: Limiter | None = None
@@ -103,7 +117,10 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     machine_busy: float = 0.0
     other_programs: float | None = None
     stolen: float | None = None
-    """The last three are shares of all cores. ``stolen`` is what a hypervisor gave to other virtual machines."""
+    """``machine_busy``, ``other_programs`` and ``stolen`` are shares of all cores.
+
+    ``stolen`` is the CPU time that a hypervisor gave to other virtual machines.
+    """
     node_cores: int | None = None
     node_cores_busy: float | None = None
     """The number of cores on which the nodes may run, and the share of the time for which those were busy."""
@@ -113,13 +130,20 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def core_wait(self) -> float:
-        """The greatest share of the time that a process waited for a core. Some kernels count throttling as that."""
+        """The greatest share of the time for which any node or Locust waited for a CPU core.
+
+        Throttling by a quota is subtracted, because some kernels count it as such waiting.
+        """
         waits = [(node.core_wait or 0) - (node.quota_throttled or 0) for node in self.nodes.values()]
         return max([0, self.locust_core_wait - (self.locust_quota_throttled or 0), *waits])
 
     @property
     def has_waited(self) -> bool:
-        """Under a light load, processes seldom want a core. Their wait is then short, but long for their CPU time."""
+        """Whether the test's processes waited noticeably for a CPU core.
+
+        Under a light load, processes seldom need a core, so their wait is a small share of the time. It therefore also
+        counts if Locust's wait was more than half of its CPU time.
+        """
         return self.core_wait >= CORE_WAIT_SHARE_MIN or self.locust_core_wait > self.locust_cpu / 2
 
     @property
@@ -135,25 +159,28 @@ class Concentration:
     share: float
     nodes: tuple[str, ...] = ()
     profile: Profile | None = None
-    """An event has the nodes that it acted on, and the profile of its window."""
+    """For an event: ``nodes`` are the nodes that it acted on, and ``profile`` is the resource usage in its window."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SlowRequests:
-    """The requests to explain. ``requests`` and ``measure`` are as in ``Diagnosis``."""
+    """The slow requests whose cause is to be diagnosed. ``requests`` and ``measure`` are as in ``Diagnosis``."""
 
     requests: str
     measure: str = ""
     latency_ms: float
-    """Their percentile or maximum, as ``measure`` says. Otherwise the latency that halves their waiting time."""
+    """The latency to explain: the percentile or maximum that ``measure`` names.
+
+    Without such a measure, it is the median latency, weighted by waiting time.
+    """
     from_ms: float = 0.0
     """The latency from which a request counts as slow."""
     share: float = 1.0
-    """Their share of all requests of their type."""
+    """The slow requests' share of all requests of the same type."""
     waits_for: frozenset[Limiter] = frozenset()
-    """Which of the disk and the network they are known to wait for."""
+    """Which of the disk and the network these requests are known to wait for."""
     answered_by: frozenset[str] = frozenset()
-    """The nodes that answered many of them; empty if that is unknown."""
+    """The nodes that answered many of the slow requests. It is empty if that is unknown."""
     node: Concentration | None = None
     event: Concentration | None = None
 
@@ -165,7 +192,7 @@ class SlowRequests:
 
     @property
     def statistic(self) -> str:
-        """The name of ``latency_ms``."""
+        """The name of the statistic that ``latency_ms`` holds, such as "p99 latency"."""
         is_percentile = self.measure.startswith("p") or self.measure == "max"
         return f"{self.measure if is_percentile else 'time-weighted median'} latency"
 
@@ -175,7 +202,9 @@ class SlowRequests:
 
     @property
     def population(self) -> str:
-        """The requests of which a ``Concentration`` has a share."""
+        """A phrase for these slow requests, such as "the writes of 50.0 ms or more", for messages on a
+        ``Concentration``.
+        """
         return f"the {self.requests} of {wording.duration(self.from_ms)} or more"
 
 

@@ -11,9 +11,15 @@ from dkv_harness.results.statistics import Interval
 from dkv_harness.results.whole_runs import LATENCY_FACTOR, PERCENTILES, Failures
 
 MATTERS = 0.05
-"""The smallest relative difference that is a change, however certain: two runs of one program differ by this much."""
+"""The smallest relative difference that counts as a change, however statistically certain it is.
+
+Two runs of the same program differ by this much.
+"""
 LARGE = 0.2
-"""An interval that admits both no difference and one of this size is too noisy to say that two runs are equal."""
+"""The relative difference that a confidence interval must exclude before two runs count as equal.
+
+An interval that includes both no difference and a difference of this size is too noisy for a verdict.
+"""
 RATE_UNIT = "/s"
 FAILED_UNIT = "% failed"
 EVENT_FACTOR = 2.0
@@ -23,7 +29,7 @@ STALL_MARGIN_MS = 250.0
 
 
 class Change(StrEnum):
-    """The verdict on B relative to A. For a size, FASTER means smaller."""
+    """The verdict on a result of run B relative to run A. For a size, FASTER means smaller."""
 
     FASTER = "faster"
     SLOWER = "slower"
@@ -43,7 +49,7 @@ class Change(StrEnum):
     RARE = "too few requests"
     REDEFINED = "not judged"
     SHOWN = "for information"
-    """Of a quantity that is never judged, so that it leaves no comparison undecided."""
+    """The verdict for a quantity that is only displayed and never judged. It cannot make a comparison undecided."""
 
 
 TOO_NOISY = (Change.NOISY, Change.MAYBE_WORSE)
@@ -51,13 +57,16 @@ TOO_NOISY = (Change.NOISY, Change.MAYBE_WORSE)
 
 @dataclass(frozen=True, slots=True)
 class Thresholds:
-    """The differences that count as changes. ``tolerance`` is that of ``--tolerance``, which replaces the defaults."""
+    """The minimum differences that count as changes.
+
+    ``tolerance`` is the value of ``--tolerance``. If it is given, it replaces the defaults.
+    """
 
     tolerance: float | None = None
 
     @property
     def share(self) -> float:
-        """The threshold of throughput and of single measurements."""
+        """The minimum relative difference that counts as a change, for throughput and for single measurements."""
         return MATTERS if self.tolerance is None else self.tolerance
 
     @property
@@ -74,11 +83,17 @@ class Thresholds:
 
     @property
     def limit_factor(self) -> float:
-        """A search is exact only to LIMIT_GAP, whatever the tolerance."""
+        """The factor by which the maximum throughputs found by two searches must differ to count as a change.
+
+        It is at least LIMIT_GAP, whatever the tolerance, because a search is no more exact than that.
+        """
         return max(LIMIT_GAP, self.throughput_factor)
 
     def margin_ms(self, per_cent: float) -> float:
-        """Return the least difference in a percentile that counts. A median has none beside a tolerance."""
+        """Return the minimum difference in this latency percentile that counts as a change.
+
+        For the median it is 0 if a tolerance was given.
+        """
         return 0 if per_cent == 50 and self.tolerance is not None else PERCENTILES[per_cent]
 
 
@@ -86,7 +101,10 @@ DEFAULTS = Thresholds()
 
 
 def verdict(estimate: float, interval: Interval, more_is_better: bool, thresholds: Thresholds = DEFAULTS) -> Change:
-    """Judge B/A. A change needs the whole interval beyond the threshold, and equality needs a narrow interval."""
+    """Return the verdict on the ratio B/A of two runs' results, given its estimate and confidence interval.
+
+    A change requires the whole interval to be beyond the threshold. Equality requires a narrow interval.
+    """
     if interval.low > 1 + thresholds.share:
         return Change.FASTER if more_is_better else Change.SLOWER
     if interval.high < 1 - thresholds.share:
@@ -109,7 +127,7 @@ def of_failures(a: Failures, b: Failures) -> Change:
 
 
 def loss(ratio: float, more_is_better: bool) -> float:
-    """Return by which share a result has become worse. It is negative for a gain."""
+    """Return the fraction by which a result has become worse, given its ratio B/A. It is negative for a gain."""
     return round(1 - ratio if more_is_better else ratio - 1, 9)
 
 
@@ -119,13 +137,13 @@ def slight(ratio: float, more_is_better: bool) -> Change:
 
 
 def quantity_of(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
-    """Return what a cell is judged by, its unit, and whether more is better."""
+    """Return the quantity by which a workload is judged, its unit, and whether more is better."""
     if cell.loop is Loop.OPEN:
         return statistics.p99, "ms p99", False
     return statistics.rate, "/s", True
 
 
 def verdict_text(verdict: Change, unit: str) -> str:
-    """Word a verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
+    """Return a verdict's text. Only times and throughputs are "faster" or "slower"; others are "better" or "worse"."""
     is_time = unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
     return verdict if is_time else verdict.replace("faster", "better").replace("slower", "worse")

@@ -30,15 +30,15 @@ from dkv_harness.runtime.terminal import clean, table
 DISTURBED_SHARE = 0.1
 """Latency is normal while at most this share of the requests fail or are late."""
 LATE_S = 0.05
-"""A timed event that comes later than this gets a remark."""
+"""If an event with a fixed time starts more than this late, a note below the table of events says so."""
 COLUMNS_MAX = 120
 """The width of a row in a terminal."""
 TITLE_MAX = 32
-"""The width of a row's title. A remark has what is cut off."""
+"""The maximum length of a row's title. A longer title is truncated, and given in full in a note below the table."""
 WARM_UP = "warm-up"
-"""The row of the requests before the quiet window."""
+"""The name of the table row for the requests before the quiet (baseline) window."""
 REST = "rest"
-"""The row of all other requests that are in no window, as after the last."""
+"""The name of the table row for all other requests that lie in no window, such as those after the last window."""
 
 
 @dataclass(slots=True)
@@ -48,9 +48,12 @@ class EventWindow:
     command: str
     from_s: float = 0
     at_s: float = 0
-    """When the command's first act began, or ``done_s`` for a command that ends a fault; 0 before it has come."""
+    """When the event began: the start of its command's first action, or ``done_s`` if the command ends a fault.
+
+    It is 0 until the event has occurred.
+    """
     to_s: float | None = None
-    """None while the window is open."""
+    """When the window ended, or None while it is still open."""
     error: str = ""
     """Why the command was not carried out; "" if it was."""
     left_out: str = ""
@@ -61,11 +64,14 @@ class EventWindow:
     done_s: float = 0
     """``due_s`` is the time that the list names for the command, if any, and ``done_s`` is when it finished."""
     warnings: tuple[str, ...] = ()
-    """What the command could not do in full."""
+    """Warnings on the parts of the command that could not be carried out in full."""
     floods: tuple[Tally, ...] = ()
-    """What each flood got done in this window."""
+    """For each flood (a source of extra load) that ran in this window, the counts of what it sent and achieved."""
     flood_trouble: str = ""
-    """Why the flood that this event began was none. It fails a test as ``error`` does, but the row has figures."""
+    """Why the flood (extra load) that this event started was ineffective, or "".
+
+    It fails the test as ``error`` does, but the row still has results.
+    """
 
     @property
     def title(self) -> str:
@@ -106,21 +112,27 @@ class Cost:
     rate_per_s: float | None = None
     recovery_ms: float | None = None
     disturbed_from_s: float | None = None
-    """The scheduled start of the first request that the event delayed; None if no slice was disturbed."""
+    """The scheduled start of the first request that the event delayed, or None if latency stayed normal."""
     failures: Counter[str] = field(default_factory=Counter)
     error: str = ""
     held: int = 0
     """The number of requests that the load generator delayed."""
     outside: Mapping[str, Cost] = field(default_factory=dict)
-    """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
+    """The rows WARM_UP and REST, for requests outside all windows, if there are such requests.
+
+    They have no event number, so they are stored in the row of the quiet (baseline) window.
+    """
     waiting_ms: Mapping[bool, float] = field(default_factory=dict)
-    """For writes (True) and reads: this window's longest wait that never ended, or that was a stream's pause."""
+    """This window's longest wait that no request's latency includes, for writes (True) and for reads (False).
+
+    Such a wait either never ended, or was a pause in a streamed response.
+    """
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)
     """The longest stall of each route."""
     normal: recovery.Normal | None = None
     """The normal latency, if this is the quiet window and has successes."""
     is_incomplete: bool = False
-    """Whether some of the window's requests are missing from this row. No requirement holds on such a row."""
+    """Whether some of the window's requests are missing from this row. A requirement on such a row counts as missed."""
     p50_ms: float | None = None
     is_unfinished: bool = False
     """Whether the window or one of its stalls still lasts. The row then has only the stalls and failures so far."""
@@ -178,9 +190,9 @@ def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Co
 
 
 def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost]:
-    """Return the table with rows for those of ``requests`` that are in none yet.
+    """Return the table with the added rows WARM_UP and REST, for the requests that lie in no event's window.
 
-    Their stalls end with the test at the latest, since no success can follow a failure at its very end.
+    Their stalls are cut off at the end of the test, since no success can follow a failure at its very end.
     """
     if not rows or not (ordered := sorted(requests)):
         return [*rows]
@@ -202,7 +214,7 @@ def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost
 
 
 def numbered(rows: Sequence[Cost]) -> list[tuple[int, Cost]]:
-    """Return all rows in the order in which they are shown. Those of no event have the number 0."""
+    """Return (event number, row) for all rows, in display order. Rows that belong to no event have the number 0."""
     first, last = ([(0, row.outside[name]) for row in rows if name in row.outside] for name in (WARM_UP, REST))
     return [*first, *enumerate(rows), *last]
 
@@ -219,7 +231,11 @@ def _cost(
 
 
 def recoveries(quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
-    """Return what finds a window's recovery, and that of the median of each kind, as far as there is a baseline."""
+    """Return the ``Recovery`` detectors for one event window, based on the baseline row ``quiet``.
+
+    The key None is for all requests. True and False are for the median latency of writes and of reads. A detector is
+    omitted if the baseline lacks the values for it.
+    """
     found: dict[Kind, recovery.Recovery] = {}
     if quiet is None:
         return found
@@ -322,7 +338,10 @@ def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
 
 
 def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
-    """Return the lines of HEAD, and one for each of the ``numbered`` rows. Only names need the last column."""
+    """Return the table's text lines: the headings, and one line for each row.
+
+    The last column, which names the request with the longest stall, is omitted if the requests have no names.
+    """
     shown = list[Sequence[str]](HEAD)
     for number, row in numbered(rows):
         label, title, *figures, _, stalled = cells(number, row, zero_s)
@@ -334,7 +353,7 @@ def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
 
 
 def cut_off(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for what has no room in the ``grid``: long titles, and the codes of failures."""
+    """Yield a note for each detail that does not fit in the table: a long title, or the error codes of failures."""
     for number, row in numbered(rows):
         if len(row.window.title) > TITLE_MAX:
             yield f"event {number} is {row.window.title}"
@@ -353,14 +372,14 @@ def _codes(row: Cost) -> str:
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield the sentences below the table."""
+    """Yield the notes and warnings that are printed below the table of events."""
     yield from event_remarks(rows)
     yield from generator_remarks(rows)
     yield from (f"WARNING: {warning}" for warning in generator_warnings(rows))
 
 
 def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for each event that was skipped, late or flooded, or whose row is incomplete."""
+    """Yield a note for each event that was skipped, came late, had warnings or a flood, or whose row is incomplete."""
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:
@@ -379,7 +398,9 @@ def event_warnings(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence on the load generator's delays, if it had any and the table leaves them all out."""
+    """Yield a note if the load generator delayed some requests, and that delay was excluded from all rows of
+    the table.
+    """
     excused, overloaded = _generator_delays(rows)
     if excused and not overloaded:
         requests = counted(excused, "request")
@@ -396,7 +417,10 @@ def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def _generator_delays(rows: Sequence[Cost]) -> tuple[int, list[str]]:
-    """Return the number of requests whose delay is left out, and the rows that have too many for that."""
+    """Return the number of requests whose delay by the load generator is excluded, and the names of the other rows.
+
+    Those are the rows in which the generator delayed too many requests for the delay to be excluded.
+    """
     excused = 0
     overloaded = []
     for number, row in numbered(rows):

@@ -1,10 +1,10 @@
-"""``FoldedTable`` builds the table of events piece by piece, so that a long test need not keep its requests. Pure.
+"""``FoldedTable`` builds the table of events incrementally, so that a long test need not keep its requests. Pure.
 
-Its rows are those of ``event_costs.costs`` and ``with_outside``. Counts and stalls are the same, percentiles are
-rounded, and the slices of a recovery have other bounds.
+Its rows are those of ``event_costs.costs`` and ``with_outside``. Counts and stalls are the same, but percentiles are
+rounded, and the time slices for finding a recovery have other bounds.
 
-A row cannot be divided again. If its window's bounds change afterwards, or a request arrives for a finished row, that
-row is marked as incomplete.
+The requests in a row cannot be separated again. If a window's bounds change afterwards, or a request arrives for a
+finished row, that row is marked as incomplete.
 """
 
 from __future__ import annotations
@@ -27,7 +27,11 @@ from dkv_harness.results.window_counts import LongestStalls, WindowCounts
 
 @dataclass(eq=False, slots=True)
 class _Row:
-    """``state`` is the counts until the window has ended, and then the result. ``times`` then moves to ``packed``."""
+    """One row of a ``FoldedTable`` while it is being built.
+
+    ``state`` holds the running counts until the window has ended, and then the finished ``Cost``. At that point the
+    latencies move from ``times`` to the more compact ``packed``.
+    """
 
     state: WindowCounts | Cost
     is_outside: bool = False
@@ -35,11 +39,15 @@ class _Row:
     stalls: LongestStalls = field(default_factory=LongestStalls)
     times: defaultdict[Route, Counter[float]] = field(default_factory=lambda: defaultdict(Counter))
     packed: dict[Route, array[float]] = field(default_factory=dict)
-    """Pairs of a latency and its number of requests."""
+    """For each route, a flat array of pairs: a latency, and the number of requests with that latency."""
 
 
 class FoldedTable:
-    """Call ``set_windows`` whenever they may have changed, ``add`` for each period in turn, and then ``finish``."""
+    """A table of events that is built incrementally, without keeping the individual requests.
+
+    Call ``set_windows`` whenever the event windows may have changed, ``add`` for each period in order, and finally
+    ``finish``.
+    """
 
     def __init__(self, rounded_s: Callable[[float], float]) -> None:
         self._rounded_s = rounded_s
@@ -47,19 +55,19 @@ class FoldedTable:
         """The requests that were due before this time have been added."""
         self._quiet_from_s = math.inf
         self._windows: list[EventWindow] = []
-        """Those that get requests, in the order of time."""
+        """The event windows that can receive requests, in order of time."""
         self._rows: dict[float, _Row] = {}
-        """By the time at which the window opens."""
+        """The rows of the table, keyed by the time at which their window opens."""
         self._outside: dict[str, _Row] = {}
         self._reset_s = -math.inf
         self._outages = Outages(self._prolong)
         self._succeeded: Counter[float] = Counter()
         """The successes that ended in each window."""
         self._ends_s: list[float] = []
-        """When the successes ended that are not yet in ``_succeeded``."""
+        """The end times of the successful requests that are not yet counted in ``_succeeded``."""
 
     def set_windows(self, windows: Sequence[EventWindow]) -> None:
-        """Give the quiet window and those of the events, which must not overlap."""
+        """Set the windows: first the quiet (baseline) window, and then those of the events. They must not overlap."""
         self._quiet_from_s = windows[0].from_s if windows else math.inf
         self._windows = sorted(filter(_gets_requests, windows), key=attrgetter("from_s"))
         for window in self._windows:
@@ -113,7 +121,11 @@ class FoldedTable:
         return event_costs.with_stalls(cost, row.stalls)
 
     def latencies(self) -> Iterator[Alike]:
-        """Yield the requests of a finished table. Each counts as due when its window opened, or before all windows."""
+        """Yield the latencies of all requests in a finished table, as groups of equal requests.
+
+        Exact start times are not kept. Each group is dated at the start of its window, or before all windows if it lies
+        in none.
+        """
         for from_s, row in self._rows.items():
             for route, pairs in row.packed.items():
                 for took_s, count in zip(pairs[::2], pairs[1::2], strict=True):
@@ -146,7 +158,9 @@ class FoldedTable:
         return self._rows[window.from_s]
 
     def _check_bounds(self, window: EventWindow) -> None:
-        """Mark the row of a window that has begun, unless it has got exactly that window's requests so far."""
+        """Mark a started window's row as incomplete, unless the requests that it has received match the window's
+        bounds.
+        """
         is_new = window.from_s not in self._rows
         row = self._row_of(window)
         row.is_incomplete |= is_new
@@ -157,7 +171,10 @@ class FoldedTable:
             self._close(row, window)
 
     def _has_lost_a_window(self) -> bool:
-        """Whether requests went to the row of an event that is none any more, and so are missing from REST."""
+        """Whether requests were added to the row of an event window that no longer exists.
+
+        Those requests are then missing from the row REST.
+        """
         lost = self._rows.keys() - {window.from_s for window in self._windows}
         return any(from_s > self._quiet_from_s for from_s in lost)
 
@@ -171,7 +188,10 @@ class FoldedTable:
             self._succeeded[window.from_s] += len(ends_s) - len(self._ends_s)
 
     def _add_late(self, request: Request) -> None:
-        """Count a request whose period has been added. Neither a recovery nor an outage can take it in any more."""
+        """Count a request that arrives after its period was already added.
+
+        It is too late to include the request in the calculation of a recovery or an outage.
+        """
         row = self._row_at(request.began_s)
         if row.is_outside:
             row.is_incomplete |= bool(request.code)

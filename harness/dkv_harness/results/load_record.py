@@ -24,11 +24,13 @@ class Ending(StrEnum):
     STOPPED = "stopped"
     """A signal, the Stop button, or the loss of the last worker."""
     ERROR = "error"
-    """The load could not be made, or the events broke off. The verdict has that reason."""
+    """The load could not be generated, or the list of events was aborted. The verdict gives the reason."""
 
 
 class Asked(msgspec.Struct, frozen=True, kw_only=True):
-    """What the flags, Locust's page and the locustfile asked for. None stands for a setting that was not given."""
+    """The load that the flags, Locust's web UI and the locustfile requested. None means that a setting was
+    not given.
+    """
 
     users: int = 0
     """The last number of users that Locust was told to start. Under a load shape it is the highest."""
@@ -51,10 +53,10 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observed(msgspec.Struct, frozen=True, kw_only=True):
-    """What the test did."""
+    """The load that the test really generated."""
 
     users: int = 0
-    """The most of Locust's users that ran at once. Those that dkv adds to keep a rate are not counted."""
+    """The maximum number of Locust's users that ran at once. Users that dkv adds to keep a rate are not counted."""
     was_spawning: bool = False
     """Whether Locust never finished starting the users that were asked for."""
     stopped_users: int = 0
@@ -71,14 +73,17 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     rate_per_s: float | None = None
     """The requests per second that an open loop sent."""
     keys: int | None = None
-    """The keys in the store at the start. If the token may not count all, these are the ones under dkv's prefix."""
+    """The number of keys in the store at the start.
+
+    If the access token is not allowed to count all keys, it is the number of keys under dkv's prefix.
+    """
     prefixed_keys: int | None = None
     """The keys under dkv's prefix at the start, if they were counted."""
     key_range: int = 0
     """The number of keys among which dkv's users chose."""
     is_preloaded: bool = False
     why_not_preloaded: str = ""
-    """It is "" if the keys were preloaded, or if nobody expects that."""
+    """Why the keys were not preloaded. It is "" if they were, or if the test is not expected to preload them."""
     has_read_values: bool = False
     kv_classes: tuple[str, ...] = ()
     other_classes: tuple[str, ...] = ()
@@ -94,9 +99,9 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     fleets: dict[str, str] = {}
     """The settings of each ``FleetUser`` class, by its name."""
     instances: int = 0
-    """The most users of those classes that ran at once."""
+    """The maximum number of ``FleetUser`` instances that ran at once."""
     changes_per_s: float = 0.0
-    """How often their writers changed a flag, together."""
+    """How many times per second the writers of all fleets together changed a feature flag."""
 
     @property
     def fleet(self) -> str:

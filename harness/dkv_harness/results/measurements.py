@@ -25,8 +25,10 @@ CGROUP = "cgroup"
 FAULTS = "active_faults"
 """The field of a load test's manifest that lists the faults from before the test; None or absent if unknown."""
 DEFINITIONS = "definitions"
-"""The field of a manifest or an event's row that numbers the definitions of its figures; one that is not named has the
-number 1. Raise a figure's number when its meaning changes, since ``compare`` judges only figures of equal numbers.
+"""The field of a manifest or an event's row that gives a version number for the definition of each result.
+
+A result that is not listed has version 1. Increase a result's number when its meaning changes, since ``compare``
+compares only results with equal numbers.
 """
 LIMIT_GAP = 1.15
 """The search for the highest rate ends when the lowest failing rate is at most LIMIT_GAP times the highest passing one.
@@ -130,7 +132,10 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The sample from which the figures of a ``load`` were taken. It is kept for the caveats, and is in no table."""
+    """The sample from which the ``Figure`` values of the load named ``load`` were computed.
+
+    It is kept only for the warnings, and appears in no table.
+    """
 
     load: str
     sample: Sample

@@ -1,7 +1,8 @@
-"""The percentiles and the mean of latencies, for every table, requirement and page of a load test. Pure.
+"""Computes the percentiles and the mean of latencies, for every table, requirement and page of a load test. Pure.
 
-A request that failed or is still open has no latency, only a *wait* that its answer would have exceeded. A wait counts
-if it is longer than the figure. So a timeout makes a figure worse, and a quick refusal never makes it better.
+A request that failed or is still open has no latency. It has only a *wait*, which is a lower bound for its latency. A
+wait is included only if it is longer than the statistic. So a timeout makes a statistic worse, and a fast refusal never
+makes it better.
 """
 
 from __future__ import annotations

@@ -149,7 +149,10 @@ NOTE_CHARACTERS_MAX = 114
 PANEL_GAP = 0.09
 """The share of the width between two panels, which holds the numbers of an axis."""
 HEADROOM = 1.05
-"""Matplotlib's margin is a share of the values' range. On an axis from 0, that is too little for the highest mark."""
+"""The factor by which an axis that starts at 0 extends beyond its highest value.
+
+Matplotlib's own margin is a share of the values' range, which leaves too little space for the highest marker.
+"""
 FONT_STACK = "Roboto, Helvetica, Arial, sans-serif"
 FINDING_CHARACTERS_MAX = 112
 
@@ -315,14 +318,14 @@ def _foot_in(charts: Sequence[Curves]) -> float:
 
 
 def _legend_columns(labels: Sequence[str]) -> int:
-    """Return the most columns with which the longest labels would fit one row."""
+    """Return the maximum number of legend columns with which even the longest labels fit in one row."""
     widths = sorted((len(label) + MARKER_CHARACTERS for label in labels), reverse=True)
     fitting = [count for count in range(1, LEGEND_COLUMNS + 1) if sum(widths[:count]) <= LEGEND_CHARACTERS_MAX]
     return max(fitting, default=1)
 
 
 def _head_in(labels: Sequence[str]) -> float:
-    """Return the height of a head whose legend has these labels."""
+    """Return the height in inches of a chart's header (title, subtitle and legend), given the legend's labels."""
     rows = math.ceil(len(labels) / _legend_columns(labels))
     return HEAD_IN + (rows - 1) * LINE_IN
 

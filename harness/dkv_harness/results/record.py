@@ -49,7 +49,7 @@ class NodeRequests(msgspec.Struct, frozen=True):
 
 
 class Affects(StrEnum):
-    """The kinds of result that a warning can put in doubt."""
+    """The kinds of result that a warning can mark as unreliable."""
 
     LATENCY = "latency"
     THROUGHPUT = "throughput"
@@ -58,7 +58,7 @@ class Affects(StrEnum):
 
 
 class Caveat(msgspec.Struct, frozen=True):
-    """A warning: why a test shows less than it seems to. It changes no exit code."""
+    """A warning that a test's results are less meaningful than they seem. It does not change the exit code."""
 
     text: str
     affects: tuple[Affects, ...] = ()
@@ -103,7 +103,10 @@ class TermResult(msgspec.Struct, frozen=True):
 
 
 class EventResult(msgspec.Struct, frozen=True):
-    """What one listed event cost the clients, or how they fared before it. An endless time is "never"."""
+    """The impact of one listed event on the clients, or their results in the baseline before the events.
+
+    An infinite time is stored as "never".
+    """
 
     command: str
     stall_ms: float | Literal["never"] | None = None
@@ -113,7 +116,7 @@ class EventResult(msgspec.Struct, frozen=True):
     p50_ms: float | None = None
     p99_ms: float | None = None
     terms: dict[str, TermResult] = {}
-    """Each term of the requirement that could be measured within this window. They are no verdict."""
+    """The result of each requirement term that could be measured within this window. They do not affect the verdict."""
     stalls_ms: dict[str, float | Literal["never"]] = {}
     """The stall of each request name."""
 
@@ -128,10 +131,10 @@ class EventResult(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that one load test has found.
+    """All results of one load test.
 
-    After a search, the requests are those of the highest step that held. The profile and the diagnosis are those of
-    the lowest step that missed, since they explain the limit.
+    After a search for the limit, the requests are those of the highest rate that met the requirement. The profile and
+    the diagnosis are those of the lowest rate that missed it, since they explain the limit.
     """
 
     duration_s: float
@@ -140,9 +143,12 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     writes: Requests = Requests()
     names: dict[str, Requests] = {}
     nodes: dict[str, NodeRequests] = {}
-    """By the node that answered. They are of the same period as the profile."""
+    """The requests by the node that answered them. They cover the same period as ``profile``."""
     stretches_us: dict[str, list[dict[int, int]]] = {}
-    """For each name, a histogram of the successes in each stretch of the test. ``compare`` finds the noise in them."""
+    """For each request name, a latency histogram of the successes in each of the test's equal periods.
+
+    ``compare`` estimates the noise from the differences between those periods.
+    """
     stall_ms: float | None = None
     is_stall_endless: bool = False
     """``stall_ms`` is the longest stall of any event, or None. JSON has no infinity, so an endless one has a flag."""
@@ -183,7 +189,10 @@ def mark(kind: Affects, results: Iterable[Result]) -> str:
 
 
 def latency_table(titled: Iterable[tuple[str, Requests]], marks: Mapping[Affects, str]) -> list[list[str]]:
-    """Return the headings, and a row for each title that has a success. ``marks`` are appended to their results."""
+    """Return a latency table: the headings, and a row for each titled group of requests that has a success.
+
+    ``marks`` has the warning marks that are appended to the affected values.
+    """
     rows = [["succeeded", "requests", "per s", *PERCENTILES]]
     for title, requests in titled:
         if not requests.succeeded:

@@ -64,7 +64,10 @@ class Recording:
     figures: tuple[Figure, ...]
     events: tuple[EventRow, ...] = ()
     results: tuple[Result, ...] = ()
-    """A load test's record, or one for each round of a curve. ``bench`` and versions before 0.13 keep none."""
+    """The result of a load test, or one result for each round of ``measure``.
+
+    It is empty for ``bench``, and for runs of versions before 0.13.
+    """
     sources: tuple[Source, ...] = ()
 
     @property
@@ -163,12 +166,12 @@ NODES = "nodes"
 class RunFiles:
     """Writes a run's files while it is in progress, so that the measurements survive however the run ends.
 
-    ``manifest`` describes this part of the run; ``note`` and ``add`` extend it. ``earlier`` is the run in ``path`` that
-    this part continues. If it is None, ``path`` must not hold a run yet. ``taken`` and ``taken_events`` are the rounds
-    of samples and of events that ``earlier`` already has.
+    ``manifest`` describes this part of the run, and ``note`` and ``add`` extend it. ``earlier`` is the run in ``path``
+    that this part continues. If it is None, ``path`` must not hold a run yet. ``taken`` lists the rounds for which
+    ``earlier`` already has samples, and ``taken_events`` those for which it has events.
 
-    The round numbers of figures continue after those of ``earlier``, so that figures with the same number, which are
-    compared with each other, come from the same part.
+    The round numbers of ``Figure`` records continue after those of ``earlier``. Records with the same round number are
+    compared with each other, so they must come from the same part.
     """
 
     def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
@@ -215,7 +218,7 @@ class RunFiles:
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
 
     def source(self, load: str, sample: Sample) -> None:
-        """Append the sample behind the figures of a load."""
+        """Append the sample from which the ``Figure`` values of the load named ``load`` were computed."""
         self._append(SOURCES, Source(load, msgspec.structs.replace(sample, part=self._number)))
 
     def events(self, rows: Sequence[EventRow]) -> None:

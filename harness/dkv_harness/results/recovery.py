@@ -28,23 +28,32 @@ from dkv_harness.results.request_log import Request, Route
 
 LATE_FACTOR = 2.0
 PARTS = 7
-"""The quiet window is judged in so many parts. A pause of a quarter of it touches under half of them."""
+"""The number of parts into which the quiet (baseline) window is divided to find its normal latency.
+
+A pause that lasts a quarter of the window affects fewer than half of the parts, and so does not move their median.
+"""
 SLICE_S = 0.25
 """The share of late requests is judged in slices of this length, which are counted back from the last request."""
 END_S = 1.0
-"""Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
+"""Latency counts as never recovered if it is abnormal both in a window's last slice and over its last END_S seconds."""
 SETTLED_S = 2.0
-"""Longer than an election timeout, so that an event's delayed effect still counts."""
+"""After latency has been normal for this long since an event's command, short slow periods are no longer its effect.
+
+It is longer than an election timeout, so that an event's delayed effect still counts.
+"""
 PAUSE_S_MAX = 1.0
 
 
 class Normal(NamedTuple):
-    """The normal latency of all requests, and of each route. A route that is always slow is not always late."""
+    """The normal latency of all requests, and of each route.
+
+    Each route has its own value, so that the requests of a route that is always slow do not all count as late.
+    """
 
     all_s: float
     by_route_s: Mapping[Route, float]
     allows_a_failure: bool = True
-    """Whether a single failure can be chance."""
+    """Whether a single failure may be ignored as chance. That is so if the quiet (baseline) window had failures too."""
 
     def limit_s(self, request: Request) -> float:
         """Return the latency beyond which this request is late."""
@@ -52,7 +61,10 @@ class Normal(NamedTuple):
 
 
 class Disturbance(NamedTuple):
-    """From when its first late request was due, until the last one had ended, which may be never."""
+    """A period of abnormal latency: from the scheduled start of its first late request to the end of its last one.
+
+    ``to_s`` is infinite if latency never recovered.
+    """
 
     from_s: float
     to_s: float
@@ -60,7 +72,10 @@ class Disturbance(NamedTuple):
 
 
 def normal_of(quiet: Sequence[Request], *, had_failures: bool) -> Normal | None:
-    """Return what is normal, given the quiet window's latest requests in order. It needs a success."""
+    """Return the normal latency, given the latest requests of the quiet (baseline) window in order.
+
+    Return None if none of them succeeded.
+    """
     times_s = []
     by_route = defaultdict[Route, list[float]](list)
     for request in quiet:
@@ -74,24 +89,36 @@ def normal_of(quiet: Sequence[Request], *, had_failures: bool) -> Normal | None:
 
 
 def typical_p99_s(times_s: Sequence[float]) -> float:
-    """Return the median of the p99s of PARTS consecutive parts. The p99 of the whole would be its longest pause."""
+    """Divide the latencies into PARTS consecutive parts, and return the median of the parts' p99 values.
+
+    The p99 of all latencies together would just reflect the longest pause.
+    """
     parts = min(PARTS, len(times_s))
     bounds = [len(times_s) * number // parts for number in range(parts + 1)]
     return median_high(percentile(99, Counter(times_s[first:end])) or 0.0 for first, end in pairwise(bounds))
 
 
 class Recovery:
-    """Finds the disturbance after a command. It gets a window's requests in order, at once or in parts."""
+    """Finds the period of abnormal latency that follows an event's command.
+
+    It receives the requests of the event's window in order, either all at once or in parts.
+    """
 
     def __init__(self, normal: Normal, share: float) -> None:
         self._normal = normal
         self._share = share
         self._episodes: list[Disturbance] = []
-        """The last one may still grow. It ends at a normal slice, once its own requests have ended."""
+        """The periods of abnormal latency found so far.
+
+        The last one may still grow. It ends at the first normal time slice after its own requests have ended.
+        """
         self._was_disturbed = False
 
     def add(self, own: Sequence[Request], until_s: float) -> None:
-        """Judge the requests up to ``until_s``. The later ones are their context, and must be given again."""
+        """Evaluate the requests that began up to ``until_s``.
+
+        The later requests in ``own`` serve only as context, and must be passed again in the next call.
+        """
         lateness = _Lateness(own, self._normal, self._share, until_s)
         for places in lateness.slices:
             if own[places.start].began_s <= until_s:
@@ -117,7 +144,9 @@ class Recovery:
         self._was_disturbed = bool(waits)
 
     def _without_pauses(self, command_end_s: float) -> Iterator[Disturbance]:
-        """Yield the episodes that belong to the disturbance."""
+        """Yield the periods of abnormal latency that the event caused, skipping short pauses after latency
+        has settled.
+        """
         failures_max = 1 if self._normal.allows_a_failure else 0
         normal_from_s = command_end_s
         for episode in self._episodes:
@@ -166,10 +195,11 @@ class _Lateness:
         return bool(self.disturbed(self.slices[-1])) and (is_tail_late or do_failures_last)
 
     def disturbed(self, places: range) -> list[Request]:
-        """Return the requests of a slice that are late, and not by chance.
+        """Return the late requests of a time slice, unless their lateness may be chance.
 
-        One late request is chance, with three exceptions: a sparse route has its second late request in another slice,
-        a user that hangs sends no second one, and a failure is no chance if the quiet window had none.
+        A single late request counts as chance, with three exceptions. It counts if the previous or next request of its
+        route is late too, since a rare route has that request in another slice. It counts if it hangs, since its user
+        then sends no second one. And a failure counts if the quiet (baseline) window had none.
         """
         late = [place for place in places if self._is_late[place]]
         is_disturbed = self._are_many(places) and (len(late) > 1 or late[0] in self._in_a_row)
@@ -181,7 +211,10 @@ class _Lateness:
         return bool(self._own[place].code) and not self._normal.allows_a_failure
 
     def _hangs(self, place: int) -> bool:
-        """Whether a request was late for a whole slice, with too few normal ones during its wait."""
+        """Whether the request at index ``place`` hangs.
+
+        It does if it exceeded its latency limit by more than SLICE_S, and too few requests were normal while it waited.
+        """
         request = self._own[place]
         meanwhile = range(place, bisect_left(self._begins_s, request.ended_s))
         return request.took_s > self._normal.limit_s(request) + SLICE_S and self._are_many(meanwhile)
@@ -194,7 +227,7 @@ class _Lateness:
 
 
 def _slices(begins_s: Sequence[float], slice_end_s: float) -> Iterator[range]:
-    """Yield the places of each slice that has requests. One of the slices ends at ``slice_end_s``."""
+    """Yield the range of request indexes of each time slice that has requests. One slice ends at ``slice_end_s``."""
     first = 0
     for _, those in groupby(begins_s, lambda began_s: (slice_end_s - began_s) // SLICE_S):
         end = first + len([*those])
@@ -203,7 +236,7 @@ def _slices(begins_s: Sequence[float], slice_end_s: float) -> Iterator[range]:
 
 
 def _neighbours(own: Sequence[Request]) -> Iterator[tuple[int, int]]:
-    """Yield the places of each two requests that follow each other, among all or within one route."""
+    """Yield the indexes of each pair of consecutive requests, both among all requests and within each route."""
     yield from pairwise(range(len(own)))
     latest: dict[Route, int] = {}
     for place, request in enumerate(own):

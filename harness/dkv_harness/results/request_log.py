@@ -1,4 +1,4 @@
-"""The record of single requests, from which every figure of an event is computed. Pure."""
+"""The log of individual requests, from which all results of an event are computed. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ class Request(NamedTuple):
     is_write: bool
     code: str
     held_s: float = 0.0
-    """The part of ``took_s`` for which the load generator stood still or caught up, and not the system."""
+    """The part of ``took_s`` that the load generator caused by pausing or catching up, and not the system
+    under test.
+    """
     is_open: bool = False
     """Whether it had not ended when the test did. ``took_s`` is then its age."""
     route: Route = UNNAMED

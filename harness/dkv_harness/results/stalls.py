@@ -27,8 +27,9 @@ from typing import Generic, TypeVar
 from dkv_harness.results.request_log import Request, Route
 
 RARE_S = 0.5
-"""Requests are rare if on average they came further apart than this, which is half of a usual limit on stalls. The time
-until the next one then tells more about the users than about the system.
+"""Requests count as rare if their mean interval is longer than this, which is half of a typical limit on stalls.
+
+The time until the next request then says more about the users than about the system.
 """
 
 
@@ -37,7 +38,7 @@ Owner = TypeVar("Owner")
 
 
 def stalls_s(ordered: Sequence[Request]) -> list[float]:
-    """Return each request's stall. ``ordered`` is the whole record, by the times at which the requests were due."""
+    """Return the stall of each request, in seconds. ``ordered`` has all requests, sorted by their scheduled start."""
     found_s = [each.took_s for each in ordered]
 
     def prolong(place: int, failure: Request, until_s: float) -> None:
@@ -60,13 +61,20 @@ class _Outage(Generic[Owner]):
     count: int = 0
     failed_until_s: float = -math.inf
     first_failures: dict[tuple[Owner, Route], Request] = field(default_factory=dict)
-    """The later failures of the same owner and route have shorter stalls."""
+    """The first failure of each owner (such as a table row) and route.
+
+    Their later failures in the same outage have shorter stalls, and so need not be kept.
+    """
     success: Request | None = None
     """Of the later successes, the first to end."""
 
     @property
     def is_rare(self) -> bool:
-        """The average misleads after a burst, as of logins at the start. So one failure after a pause is rare too."""
+        """Whether the failed requests are of a kind that is rarely sent.
+
+        The average interval is misleading after a burst, such as the logins at the start. So a single failure after a
+        pause also counts as rare.
+        """
         return self.was_rare_on_average or (self.count == 1 and self.follows_pause)
 
     @property
@@ -82,13 +90,16 @@ class _Group(Generic[Owner]):
     count: int = 0
     last_ended_s: float = -math.inf
     outages: deque[_Outage[Owner]] = field(default_factory=deque)
-    """Those that a later request may still shorten. Their ``served_s`` never falls from one to the next."""
+    """The outages whose end a later request may still move earlier. Their ``served_s`` values are in
+    ascending order.
+    """
 
 
 class Outages(Generic[Owner]):
-    """Finds the outages among requests that are added in the order in which they were due, without keeping those.
+    """Finds the outages (failures with no success between them) among requests, without storing the requests.
 
-    ``prolong`` is called with a failure's owner, that failure, and the time until which it has stalled.
+    Requests must be added in the order of their scheduled start. ``prolong`` is called with a failure's owner, that
+    failure, and the time until which its stall lasted.
     """
 
     def __init__(self, prolong: Callable[[Owner, Request, float], None]) -> None:
@@ -148,7 +159,11 @@ class Outages(Generic[Owner]):
             self._prolong(owner, failure, until_s)
 
     def _end_of_rare_s(self, outage: _Outage[Owner]) -> float:
-        """Return when a rare route's outage ended. Disuse that is longer than the failures is no part of it."""
+        """Return when the outage of a rarely used route ended.
+
+        If the route was then unused for longer than the failures had lasted, the outage ends with the last failure.
+        Otherwise it ends with the next success.
+        """
         failed_s = outage.failed_until_s - outage.began_s
         next_use_s = outage.success.began_s if outage.success else self.ended_s
         if next_use_s - outage.failed_until_s > failed_s:
@@ -157,7 +172,10 @@ class Outages(Generic[Owner]):
 
 
 def unobserved_s(ordered: Iterable[Request], from_s: float, to_s: float) -> float:
-    """Return the longest time between two moments in which no request was under way, to meet a stall."""
+    """Return the longest period between ``from_s`` and ``to_s`` in which no request was in flight.
+
+    A stall within such a period would not have been noticed.
+    """
     longest_s = 0.0
     seen_until_s = from_s
     for request in ordered:

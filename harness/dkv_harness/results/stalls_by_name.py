@@ -9,7 +9,10 @@ from dkv_harness.results.event_costs import TITLE_MAX, Cost
 from dkv_harness.results.request_log import title_of
 
 NAMES_MAX = 6
-"""More columns fit no terminal, and more lines of a chart cannot be told apart."""
+"""The maximum number of request names that are shown.
+
+More columns would not fit a terminal, and more lines in a chart could not be distinguished.
+"""
 NAME_CHARACTERS_MAX = 20
 
 
@@ -19,7 +22,7 @@ def are_worth_showing(names: Collection[str]) -> bool:
 
 
 def of_rows(rows: Sequence[Cost]) -> list[dict[str, float]]:
-    """Return each row's stalls in ms, by titles that mean the same in all rows."""
+    """Return each row's stalls in ms, keyed by request title. The same route has the same title in all rows."""
     routes = {route for row in rows for route in row.stalls_ms if route[0]}
     return [{title_of(route, routes): ms for route, ms in row.stalls_ms.items() if route in routes} for row in rows]
 

@@ -23,8 +23,9 @@ ROUNDS_WANTED = 5
 """A summary of fewer rounds than this has a caveat about their number."""
 
 ROUNDS_MIN = 3
-"""The fewest rounds with which two runs are judged against each other. The median of two values is just their mean, and
-their range contains the true median only half of the time.
+"""The minimum number of rounds that is needed to compare two runs.
+
+The median of two values is just their mean, and their range contains the true median only half of the time.
 """
 
 Quantity = Callable[[Sample], float]
@@ -179,8 +180,10 @@ Item = TypeVar("Item")
 
 LEVEL = 0.95
 RESAMPLES = 2_000
-"""The number of bootstrap resamples. Each 2.5 % tail then holds 50, so the ends of an interval vary between seeds by
-less than the gap between two rounds' values.
+"""The number of bootstrap resamples.
+
+Each 2.5 % tail then has 50 resamples. So an interval's ends vary between random seeds by less than the gap between two
+rounds' values.
 """
 
 
@@ -226,15 +229,19 @@ def of_median(values: Sequence[float], rng: Random, resamples: int = RESAMPLES) 
 
 
 T_975 = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23, 2.20, 2.18, 2.16, 2.14, 2.13, 2.12, 2.11, 2.10)
-"""The 97.5th percentiles of Student's t, from one degree of freedom on. With more, the last is up to 7 % too wide."""
+"""The 97.5th percentiles of Student's t distribution, for 1, 2, 3, … degrees of freedom.
+
+For more degrees of freedom the last value is used, which makes an interval up to 7 % too wide.
+"""
 RATIO_MAX = 1e3
-"""A ratio of 0 or infinity has no logarithm, so it counts as this factor."""
+"""Ratios are clamped to the range from 1 / RATIO_MAX to RATIO_MAX, because 0 and infinity have no finite logarithm."""
 
 
 def mean_ratio(values: Sequence[float]) -> tuple[float, Interval]:
-    """Return the geometric mean of independent ratios, and its interval by Student's t.
+    """Return the geometric mean of independent ratios, and its confidence interval by Student's t distribution.
 
-    A bootstrap of five values can be no wider than their range, which is too narrow for a decision.
+    A bootstrap is not used: for five values its interval can be no wider than their range, which is too narrow to rely
+    on.
     """
     logs = [math.log(min(max(value, 1 / RATIO_MAX), RATIO_MAX)) for value in values]
     mean = fmean(logs)

@@ -1,10 +1,11 @@
-"""Statistics that ``compare`` computes over all requests together, and not round by round. Pure.
+"""Statistics that ``compare`` computes over all requests together, and not round by round. No I/O.
 
-They are the share of failures, and a Locust load test's rate and percentiles. The samples of a load test are
-consecutive stretches of that one test, so their median would hide an outage that covers fewer than half of them.
+They are the fraction of failed requests, and a Locust load test's throughput and percentiles. The samples of a load
+test are consecutive time intervals (*stretches*) of that one test. So their median would hide an outage that covers
+fewer than half of them.
 
-The values come from the tests' result records, and the stretches only tell the noise. Runs from before 0.13 have no
-record, so their stretches give the values too.
+The values come from the tests' result records, and the stretches are used only to estimate the noise. Runs from before
+0.13 have no record, so their values are computed from the stretches too.
 """
 
 from __future__ import annotations
@@ -23,17 +24,24 @@ from dkv_harness.results.measurements import Sample
 from dkv_harness.results.record import Affects, Requests, Result
 
 PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
-"""Maps each compared percentile to its margin in ms. One hiccup of the machine can move it by that much."""
+"""Maps each compared latency percentile to the difference in ms that is ignored.
+
+A single short pause of the machine can move the percentile by that much.
+"""
 LATENCY_FACTOR = 1.5
-"""Two tests' latencies differ only beyond this factor. The stretches of one test share its leader, connections and
-memory, so their interval is narrower than the differences between equal tests.
+"""The factor by which two load tests' latencies must differ to count as different.
+
+A confidence interval alone is not enough. The time intervals of one test share its leader, connections and memory, so
+they vary less than two identical tests do.
 """
 TAIL_FACTOR = 2.0
-"""A test's percentile is worse if it exceeds TAIL_FACTOR times that of the other test's worst stretch. This catches a
-single stall, which a bootstrap misses because a third of its resamples omit it. Equal tests differ by less.
+"""A test's percentile is worse if it exceeds this multiple of the other test's value in its worst time interval.
+
+This catches a single stall, which a bootstrap misses because a third of its resamples omit it. Identical tests differ
+by less than this factor.
 """
 NAME_REQUESTS_MIN = 50
-"""The fewest requests with which a name is judged: five in each stretch."""
+"""The minimum number of requests for a request name to be judged: five in each of a test's time intervals."""
 NAME_STRETCHES_MIN = 5
 """The fewest stretches in which a name must occur, unless the test has fewer. The requests of a burst, such as a
 fleet's deploy, are all slow or all fast, so three bursts would look like hundreds of measurements that agree.
@@ -41,9 +49,11 @@ fleet's deploy, are all slow or all fast, so three bursts would look like hundre
 FAILURES_FACTOR = 2.0
 FAILURES_POINTS = 0.05
 FAILURES_SIGMAS = 3.0
-"""One share of failures is clearly greater if it exceeds the other by FAILURES_SIGMAS standard errors, and is also
-FAILURES_FACTOR times the other or FAILURES_POINTS above it. The second test is needed because failures come in bursts:
-the same kill may fail 15 requests in one run and 25 in the next.
+"""The thresholds at which one fraction of failed requests counts as clearly greater than another.
+
+It must exceed the other by FAILURES_SIGMAS standard errors. It must also be FAILURES_FACTOR times the other, or
+FAILURES_POINTS above it. The second condition is needed because failures come in bursts: the same kill may fail 15
+requests in one run and 25 in the next.
 """
 
 
@@ -58,7 +68,9 @@ class Failures(NamedTuple):
         return self.failed / max(1, self.ended)
 
     def exceed(self, other: Failures) -> bool:
-        """Return whether this share is clearly greater than the other's: a two-proportion test, plus a margin."""
+        """Return whether this fraction of failures is clearly greater than ``other``: a two-proportion test plus a
+        margin.
+        """
         more = self.share
         less = other.share
         together = Failures(self.failed + other.failed, self.ended + other.ended).share
@@ -75,7 +87,10 @@ def _ended(samples: Sequence[Sample]) -> int:
 
 
 class Stretch:
-    """A part of a test, prepared so that a percentile of several can be found fast. ``counts`` has its successes."""
+    """One time interval of a load test, prepared so that a percentile over several intervals can be found fast.
+
+    ``counts`` has the number of successful requests for each latency.
+    """
 
     def __init__(self, counts: Mapping[int, int], failed: int = 0, duration_s: float = 1) -> None:
         self.micros = sorted(counts)
@@ -104,7 +119,10 @@ def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """Some requests of one of the two runs: their stretches, and their part of each record that the run has."""
+    """The results of one of the two compared runs, for all its requests or for those of one name.
+
+    ``stretches`` has them by time interval. ``recorded`` has these requests' part of each result record of the run.
+    """
 
     stretches: Sequence[Stretch]
     failures: Failures
@@ -112,7 +130,10 @@ class Side:
 
 
 def of_all(samples: Sequence[Sample], results: Sequence[Result]) -> Side:
-    """Return all requests of one cell. A record knows how long failures waited; without one they rank slowest."""
+    """Return the results of all requests of one workload.
+
+    A result record has the latencies of failed requests. Without a record, failed requests rank as the slowest.
+    """
     recorded = [result.at_rate(samples[0].cell.offered_per_s) for result in results]
     stretches = []
     for sample in samples:
@@ -134,7 +155,10 @@ def recorded_failures(recorded: Sequence[Requests]) -> Failures:
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """The throughput of a whole test, or a percentile of its latency. ``factor`` is the threshold of ``is_beyond``."""
+    """A quantity to compare: the throughput of a whole test, or a percentile of its latency.
+
+    ``factor`` is the threshold that ``is_beyond`` uses.
+    """
 
     factor: float
     per_cent: float | None = None
@@ -151,7 +175,7 @@ class Measure:
         return percentile_ms(self.per_cent, stretches) if self.per_cent else rate(stretches)
 
     def value(self, side: Side) -> float:
-        """Return what the run's own report shows. For the rounds of a curve, that is their median."""
+        """Return this quantity as the run's own report shows it. If the run has several rounds, return their median."""
         if not side.recorded:
             return self.of(side.stretches)
         if not self.per_cent:
@@ -160,20 +184,22 @@ class Measure:
         return median([ms for ms in times_ms if ms is not None] or [math.inf])
 
     def are_apart(self, a: Side, b: Side) -> bool:
-        """Whether each stretch of one side has a greater value than all stretches of the other."""
+        """Whether one run's value is greater in each of its time intervals than the other run's is in any."""
         of_a = [self.of([each]) for each in a.stretches]
         of_b = [self.of([each]) for each in b.stretches]
         return min(of_a) > max(of_b) or min(of_b) > max(of_a)
 
     def is_beyond(self, one: Side, other: Side) -> bool:
-        """Whether ``one`` as a whole is worse by ``factor`` than ``other``, and even than its worst stretch."""
+        """Whether the run ``one`` as a whole is worse by ``factor`` than ``other``, even in the worst interval of
+        ``other``.
+        """
         whole = self.value(one)
         others = [self.value(other), *(self.of([each]) for each in other.stretches)]
         return whole > self.factor * max(others) if self.per_cent else whole * self.factor < min(others)
 
 
 def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50], factor: float = LATENCY_FACTOR) -> bool:
-    """Whether two latencies are further apart than those of equal tests."""
+    """Whether two latencies differ by more than two identical tests normally do."""
     less, more = sorted((a_ms, b_ms))
     return more > max(factor * less, less + margin_ms)
 

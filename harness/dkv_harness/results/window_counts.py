@@ -1,7 +1,7 @@
-"""``WindowCounts`` sums up the requests of one row of the table of events, in bounded memory. Pure.
+"""``WindowCounts`` aggregates the requests of one row of the table of events, in bounded memory. Pure.
 
-A row normally leaves out the delays that the load generator itself caused. Whether it may is known only at the
-window's end, so latencies and stalls are counted both *gross*, with those delays, and *net*.
+A row normally excludes the delays that the load generator itself caused. Whether that is allowed is known only at the
+end of the window. So latencies and stalls are counted twice: *gross* with those delays, and *net* without them.
 """
 
 from __future__ import annotations
@@ -19,13 +19,17 @@ from dkv_harness.results.request_log import Request, Route
 SLOW_S = 0.05
 """A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
 HELD_SHARE_MAX = 0.5
-"""The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
-to show a stall, so all latencies count in full.
+"""The maximum share of a window's requests for which delays caused by the load generator are excluded.
+
+If the generator delayed more, too few requests would be left to show a stall, so all latencies count in full.
 """
 LATEST_REQUESTS = 5_000
-"""How many requests of earlier parts are kept, for the latency at a window's end. Each seventh still has a p99."""
+"""How many of a window's latest requests are kept, to compute the latency at the window's end.
+
+That is enough for a p99 in each of the seven parts (``recovery.PARTS``) into which they are divided.
+"""
 UNJUDGED_REQUESTS = 2_000
-"""The recovery is brought up to date after this many requests, which takes a few milliseconds."""
+"""The recovery time is updated whenever this many new requests have accumulated, which takes a few milliseconds."""
 
 Kind = bool | None
 """Chooses the writes (True), the reads (False), or all requests (None)."""
@@ -41,7 +45,7 @@ class Times:
     answers: Counter[float] = field(default_factory=Counter)
     waits: Counter[float] = field(default_factory=Counter)
     hung_s: float = 0.0
-    """The age of the oldest request that has failed by getting no answer."""
+    """How long the oldest of the requests that failed by getting no answer had waited."""
 
     @classmethod
     def of(cls, requests: Sequence[Request], rounded_s: Callable[[float], float] = float) -> Times:
@@ -71,7 +75,7 @@ class Times:
 
 
 class LongestStalls:
-    """The longest stall of each route, by that route and by whether it writes."""
+    """The longest stall of each route (a request's name and method), keyed by the route and whether it is a write."""
 
     def __init__(self) -> None:
         self.gross_s: dict[tuple[Route, bool], float] = {}
@@ -85,7 +89,10 @@ class LongestStalls:
 
 
 class WindowCounts:
-    """Gets a window's requests in order, at once or in parts. ``rounded_s`` bounds the number of distinct latencies."""
+    """Aggregates the requests of one event window, which it receives in order, all at once or in parts.
+
+    ``rounded_s`` rounds the latencies, which limits the number of distinct values that are stored.
+    """
 
     def __init__(self, recoveries: Mapping[Kind, Recovery], rounded_s: Callable[[float], float] = float) -> None:
         self._recoveries = recoveries
@@ -120,11 +127,15 @@ class WindowCounts:
         return together
 
     def latest(self, kind: Kind) -> list[Request]:
-        """Return the requests of the last part, after up to LATEST_REQUESTS earlier ones."""
+        """Return the most recent requests of ``kind``: those of the last added part, after up to LATEST_REQUESTS
+        earlier ones.
+        """
         return self._as_counted(self._latest, kind)
 
     def finish(self, command_end_s: float, window_end_s: float) -> dict[Kind, Disturbance | None]:
-        """Return the disturbance of each kind that has a ``Recovery``."""
+        """Return the period of abnormal latency for each kind of request (writes, reads, all) that has a
+        ``Recovery``.
+        """
         return {
             kind: its_recovery.finish(self._as_counted(self._unjudged, kind), command_end_s, window_end_s)
             for kind, its_recovery in self._recoveries.items()
@@ -139,7 +150,11 @@ class WindowCounts:
         return _net(own) if self._is_net else own
 
     def _drop_earlier_parts(self) -> None:
-        """The last END_S stay unjudged, since they decide whether latency has recovered if the window ends now."""
+        """Free memory: drop the old requests of earlier parts, after passing them to the ``Recovery`` detectors.
+
+        The requests of the last END_S are held back, since they decide whether latency has recovered if the window ends
+        now.
+        """
         del self._latest[:-LATEST_REQUESTS]
         unjudged = self._unjudged
         if len(unjudged) < UNJUDGED_REQUESTS:

@@ -106,7 +106,7 @@ def work(cell: Cell) -> str:
 
 
 USUAL = Cell(operation="set", target="leader", connections=64)
-"""The default cell. A summary states its properties once, and a row names only those that differ."""
+"""The default workload configuration. A summary states its properties once, and a row names only those that differ."""
 
 
 def unusual(cell: Cell) -> list[str]:
@@ -136,8 +136,9 @@ def pressure(cell: Cell) -> str:
 OURS = "dkv"
 ASYNC_CLIENT = "dkv AsyncClient"
 CLIENT = "dkv Client"
-"""The names in ``--matrix events`` for dkv reached through its own clients. In that matrix, OURS is dkv reached with
-the retry policy that all systems share (``bench.events.policy``).
+"""The system names for dkv when it is accessed through its own client libraries, in ``--matrix events``.
+
+In that matrix, OURS means dkv accessed with the retry policy that all systems share (``bench.events.policy``).
 """
 ETCD_GRPC = "etcd-grpc"
 """etcd reached by gRPC."""
@@ -189,7 +190,7 @@ KIND_STYLES: dict[str, Style] = {
     WRITES: Style(WRITES, "#c2410c", "#ff8a5c", "o"),
 }
 SERIES_STYLES = tuple(SYSTEMS[name] for name in (ETCD_GRPC, OURS, "zookeeper", CLIENT, ASYNC_CLIENT, "pysyncobj"))
-"""The styles of a curve's lines, one for each value of its second factor."""
+"""The line styles for the plots of ``measure``: one for each value of the second varied factor."""
 OTHER_STYLES: tuple[Style, ...] = (
     Style("", "#6b4fbb", "#b39df5", "h"),
     Style("", "#946200", "#f0b44d", "<"),
@@ -231,7 +232,7 @@ OVERVIEW = {
     "follower-set": "Writes via a follower, 64 clients",
     "large-set": "Writes of 64 KiB, 64 clients",
 }
-"""The loads of ``--figures overview``."""
+"""Maps the name of each load of ``--figures overview`` to its label."""
 
 FIGURES: dict[str, FigureName] = {
     **{

@@ -1,1 +1,1 @@
-"""What the testbed needs of its process and its machine: signals, the terminal, a clock, and calls of Linux."""
+"""Process and operating system support for the testbed: signals, the terminal, clocks and Linux system calls."""

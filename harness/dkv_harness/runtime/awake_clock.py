@@ -14,7 +14,10 @@ from collections.abc import Callable
 
 BEAT_S = 0.1
 GAP_S = 1.0
-"""A longer gap between two readings means that the process was suspended. Load alone never delays it that long."""
+"""A longer gap between two clock readings means that the process was suspended.
+
+CPU load alone never delays a process for that long.
+"""
 
 
 def steady_s() -> float:
@@ -69,9 +72,9 @@ class AwakeDeadline:
 
 
 def beats(timeout_s: float) -> range:
-    """Return one step for each BEAT_S of a timeout, for a loop that waits BEAT_S in each step.
+    """Return a range with one step for each BEAT_S of ``timeout_s``, for a loop that waits BEAT_S in each step.
 
-    If the process is suspended, such a loop loses one step and not the whole timeout.
+    If the process is suspended, such a loop uses up only one step and not the whole timeout.
     """
     return range(max(1, round(timeout_s / BEAT_S)))
 

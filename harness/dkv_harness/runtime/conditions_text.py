@@ -1,4 +1,4 @@
-"""How ``status``, reports and kept runs name a cluster's conditions."""
+"""Formats a cluster's simulated conditions, such as a CPU limit, for ``status``, reports and saved runs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ _DELAYS = {"round_trip_s": "round trip", "flush_s": "flush"}
 
 
 def conditions_in(options: Mapping[str, Any]) -> str:
-    """Name the conditions among a cluster's options or in a manifest, as in "production, flush 2 ms"; "" if none."""
+    """Describe the simulated conditions in a cluster's options or a manifest, as in "production, flush 2 ms".
+
+    Return "" if there are none.
+    """
     parts = ["production"] if options.get("production") else []
     for field, name in _DELAYS.items():
         delay_s = options.get(field)

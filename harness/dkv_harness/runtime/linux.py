@@ -150,9 +150,10 @@ def _has_process_clocks() -> bool:
 
 
 class StopState(NamedTuple):
-    """Whether a process is stopped, and whether it has a SIGSTOP that it has not acted on.
+    """Whether a process is stopped, and whether it has a pending SIGSTOP.
 
-    A SIGSTOP that is sent to a stopped process stays pending until the next SIGCONT. Only Linux tells that.
+    A SIGSTOP that is sent to a stopped process stays pending until the next SIGCONT. Only Linux reports pending
+    signals.
     """
 
     is_stopped: bool = False
@@ -185,23 +186,23 @@ def process_began() -> float:
 
 
 def processors() -> int:
-    """Return how many processors this process may use or, if that is unknown, how many the machine has."""
+    """Return how many CPUs this process may use or, if that is unknown, how many the machine has."""
     return len(allowed_processors(0))
 
 
 def allowed_processors(pid: int) -> set[int]:
-    """Return the numbers of the processors that a process may use. Raises OSError if it has ended."""
+    """Return the numbers of the CPUs that a process may use. Raises OSError if the process has ended."""
     return os.sched_getaffinity(pid) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
 
 
 def processor_wait_s(pid: int | str = "self") -> float:
-    """Return how long a process's main thread has been ready to run without a processor; 0 if that is unknown."""
+    """Return how long a process's main thread has been ready to run but waiting for a CPU, or 0 if that is unknown."""
     fields = read_text(Path(f"/proc/{pid}/schedstat")).split()
     return int(fields[1]) / 1e9 if fields else 0.0
 
 
 def processors_idle_s() -> float:
-    """Return the mean idle time of the processors that this process may use."""
+    """Return the mean idle time of the CPUs that this process may use."""
     import psutil
 
     idle_s = [each.idle + getattr(each, "iowait", 0) for each in psutil.cpu_times(percpu=True)]

@@ -1,6 +1,6 @@
 """Replaces secrets by ``***`` in text from users and nodes, before the testbed writes or shows that text.
 
-A secret is known by its form, such as the password in a URL, or because ``hide`` was told its value.
+A secret is recognised by its form, such as the password in a URL, or because its value was registered with ``hide``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from urllib.parse import quote_plus, unquote
 
 MASK = "***"
 SHORT_CHARACTERS = 6
-"""A shorter secret is masked only as a whole word, because it would occur by chance within others."""
+"""A secret with fewer characters is masked only as a whole word, because it could occur by chance inside
+other words.
+"""
 
 _NAME = r"(?i:(?<!cluster-)token|password|passwd|requirepass|secret|api[-_]?key)"
 _FLAG = rf"(?<![\w-])--?[\w-]{{0,40}}{_NAME}"
@@ -25,9 +27,12 @@ _CREDENTIALS = (
     re.compile(r"(\bBearer )([\w.~+/=-]{8,})"),
     re.compile(rf"([?&][\w-]{{0,40}}{_NAME}=){_VALUE}"),
 )
-"""The forms of a secret in any text. The first group stands before the secret, which is the second."""
+"""Patterns that find a secret in any text. Group 1 is the text before the secret, and group 2 is the secret."""
 _ARGUMENTS = (re.compile(rf"({_NAME}=|{_FLAG} +(?!-)){_VALUE}"), re.compile(r"^([\w.-]+:)([^\s/]+)(?=@)"))
-"""Further forms in a command. In a log, ``token=7`` would rather be a lock's fencing token."""
+"""Further patterns for secrets, which are applied only to command-line arguments.
+
+They are not applied to logs, where ``token=7`` is more likely a lock's fencing token.
+"""
 _SETTINGS = (
     re.compile(rf"""({_NAME}(?:=|["']: ?))(?!(?<=token=)\d+\b){_VALUE}"""),
     re.compile(r"""((?i:authorization)["']?: ["']?Basic )([\w+/=]+)"""),
@@ -45,7 +50,10 @@ def hide(secret: str) -> None:
 
 
 def _spellings(character: str) -> str:
-    """Return a pattern for a character and its escapes. Each library escapes other characters than the next."""
+    """Return a regular expression that matches a character and all its escaped forms.
+
+    Both are needed because libraries differ in which characters they escape.
+    """
     if character.isascii() and character.isalnum():
         return character
     data = character.encode(errors="replace")
@@ -88,7 +96,11 @@ def hide_arguments(words: Iterable[str]) -> None:
 
 
 def hide_option(names: Iterable[str], value: str, *, is_secret: bool = False) -> None:
-    """Hide the secrets in an option's value, wherever it came from: all of it if one of its ``names`` says so."""
+    """Register the secrets in an option's value for masking.
+
+    The whole value is a secret if ``is_secret`` is true, or if one of the option's ``names`` looks like that of a
+    secret.
+    """
     if is_secret or any(re.search(rf"{_NAME}$", name.replace("_", "-")) for name in names):
         hide(value)
     hide_arguments([value])

@@ -6,7 +6,10 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 RANGE_MIN = 6
-"""The fewest consecutive nodes that are written as a range. A usual cluster's five are always spelled out."""
+"""The minimum number of consecutive nodes that are written as a range, such as ``n5..n25``.
+
+The five nodes of a typical cluster are therefore always listed individually.
+"""
 
 
 def by_number(node: str) -> tuple[int, str]:
@@ -27,9 +30,10 @@ def listed(nodes: Iterable[str], between: str = " ") -> str:
 
 
 def sides(links: Collection[tuple[str, str]], both: str, one: str, first: Sequence[str] = ()) -> list[str]:
-    """Format directed links by their sides: ``n1 n2 ↔ n3 n4``. The nodes ``first`` stand on the left if they can.
+    """Format directed links as pairs of node groups, such as ``n1 n2 ↔ n3 n4``.
 
-    ``both`` and ``one`` are the arrows for two directions and for one.
+    The nodes in ``first`` are put on the left if possible. ``both`` is the arrow for links in both directions, and
+    ``one`` the arrow for one direction.
     """
     given = set(links)
     nodes = sorted({node for link in given for node in link}, key=by_number)

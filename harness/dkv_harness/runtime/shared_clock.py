@@ -1,8 +1,8 @@
 """``CLOCK`` gives the times that a load test's processes exchange, in seconds since 1970.
 
-It is the wall clock until it is *pinned*. From then on it advances with the monotonic clock, so that neither a step
-of the wall clock nor a suspend changes a duration. The processes of one machine share the monotonic clock, so a time of
-one converts exactly to a time of another, by the difference of their ``origin_s``.
+It is the wall clock until ``pin`` is called. From then on it advances with the monotonic clock, so that neither a jump
+of the wall clock nor a suspend changes a duration. The processes of one machine share the monotonic clock. So times
+convert exactly between those processes, by the difference of their ``origin_s``.
 """
 
 from __future__ import annotations
@@ -30,11 +30,15 @@ class SharedClock:
 
     @property
     def wall_lead_s(self) -> float:
-        """How far the wall clock has moved ahead since this one was pinned."""
+        """How far the wall clock has moved ahead of this clock since ``pin`` was called."""
         return wall_origin_s() - self.origin_s if self.is_pinned else 0.0
 
     def pin(self, origin_s: float | None = None) -> None:
-        """Count from ``origin_s``, or by default from what the wall clock says now."""
+        """Make this clock advance with the monotonic clock from now on.
+
+        ``origin_s`` is this clock's time at the monotonic clock's zero. By default it is chosen to match the current
+        wall clock.
+        """
         self._pinned_origin_s = wall_origin_s() if origin_s is None else origin_s
 
 

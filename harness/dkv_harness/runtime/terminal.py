@@ -20,7 +20,7 @@ from typing import Any, TextIO
 JOINERS = "\u200c\u200d"
 """The zero-width joiners, which are kept because they are part of words and emoji."""
 MISTAKABLE = re.compile(r"[+-]?[\d.]+([eE][+-]?\d+)?|true|false|null|nil|nothing|\s.*|.*\s|.*\".*|", re.DOTALL)
-"""Matches strings that without quotes would look like something else, such as a number or nothing at all."""
+"""Matches the strings that need quotes because they would otherwise look like a number, a keyword or an empty value."""
 
 
 def clean(text: str) -> str:
@@ -102,10 +102,10 @@ _PLAIN = {
 
 
 class Outlet(io.FileIO):
-    """A file that discards all output once the pipe's reader is gone.
+    """An output file that discards all further output once the reader of its pipe has gone.
 
     A command's result is its exit code, and a reader that stops early (``| head -1``, ``| grep -q``) must not change
-    that code. A command that would run for ever calls ``unheard`` to know when to stop.
+    that code. A command that would otherwise run for ever calls ``unheard`` to find out that nobody reads its output.
     """
 
     unheard = False

@@ -1,1 +1,1 @@
-"""What is known of a cluster at one moment, and every view of that. Nothing here does I/O."""
+"""A snapshot of a cluster's status (``Survey``), and its formatting as text and JSON. Nothing here does I/O."""

@@ -10,9 +10,10 @@ from dkv_harness.survey.survey import Survey
 
 
 class CatchUpDeadline:
-    """A ``ProgressDeadline`` on an ``AwakeClock``, which follows the backlogs of ``nodes``, by default of all.
+    """A timeout that is extended while nodes make progress in catching up.
 
-    Nodes before 0.15 and other systems report no backlogs, so for them it is an ordinary timeout.
+    It is a ``ProgressDeadline`` on an ``AwakeClock``, and follows the backlogs of ``nodes``, or by default of all
+    nodes. Nodes before version 0.15 and other systems report no backlogs, so for them it is an ordinary timeout.
     """
 
     def __init__(self, timeout_s: float, nodes: Collection[str] = (), *, is_fixed: bool = False) -> None:

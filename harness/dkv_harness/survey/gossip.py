@@ -59,7 +59,7 @@ def statuses(view: Any) -> dict[str, str]:
 
 
 def decisions(view: Any) -> tuple[Mapping[str, Any], ...]:
-    """Return the automatic changes of members that the leader decided, newest last, from its ``GET /nodes``."""
+    """Return the leader's automatic membership changes, newest last, from the body of its ``GET /nodes``."""
     return tuple(_rows(view, "autopilot"))
 
 

@@ -51,7 +51,11 @@ def _replica_sample(replica: Replica, digest: Digest | None) -> ReplicaSample:
 
 
 def adapted_sample(name: str, process: str, statuses: Mapping[str, NodeStatus]) -> NodeSample:
-    """Build the sample of another system's node. It names no leader, so the only one of its term is taken."""
+    """Build the ``NodeSample`` of a node of a system other than dkv.
+
+    Such a node does not report who its leader is. If exactly one node leads in the same term, that node is recorded as
+    its leader.
+    """
     if (status := statuses.get(name)) is None:
         return NodeSample(time_s=0.0, node=name, process=process)
     leaders = [other for other, its in statuses.items() if its.role == "leader" and its.term == status.term]

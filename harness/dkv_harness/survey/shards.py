@@ -37,7 +37,7 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class Leader(msgspec.Struct, frozen=True):
-    """A group's leader, as a node names it."""
+    """The leader of a Raft group, as a node reports it."""
 
     id: str
 

@@ -1,4 +1,4 @@
-"""``NodeStatus`` is what a node says of itself: dkv's answer to ``GET /status``, or an adapter's few fields of it.
+"""``NodeStatus`` is a node's own status report: dkv's answer to ``GET /status``, or the part that an adapter gives.
 
 Every field has a default, because a node that is starting sends few of them, and a node of an older release lacks the
 newer ones.
@@ -18,7 +18,10 @@ DISK_FULL = "disk_full"
 LINK_DOWN = "link_down"
 NO_LEADER = "no_leader"
 NO_VOTE = "no_vote"
-"""Codes of troubles that nodes report. Every election causes NO_LEADER, and every new member causes NO_VOTE."""
+"""The codes of problems that nodes report in their status.
+
+NO_LEADER occurs in every election, and NO_VOTE whenever a new member joins.
+"""
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -28,7 +31,7 @@ class Trouble(msgspec.Struct, frozen=True):
     message: str
     """A description of the trouble, as a clause that names the node."""
     check: str | None = None
-    """The check of ``/readyz`` that fails because of it."""
+    """The name of the ``/readyz`` check that fails because of this problem, or None if the node stays ready."""
 
     @property
     def serves(self) -> bool:
@@ -83,14 +86,15 @@ class NodeStatus(msgspec.Struct, frozen=True):
     phase: str = ""
     """The step that the node's Raft loop is in.
 
-    It is "idle" between two passes of the loop, when all that the node has promised is on its disk.
+    It is "idle" between two passes of the loop. At that point, everything that the node has acknowledged is on its
+    disk.
     """
     groups: tuple[Replica, ...] = ()
     peers: dict[str, Peer] = {}
     troubles: tuple[Trouble, ...] = ()
     backlogs: tuple[Backlog, ...] = ()
     catch_up: dict[str, int] = {}
-    """How often the node's replicas have taken each path of a catch-up."""
+    """How often the node's replicas have used each method of catching up with a leader, by the method's name."""
     damage: Damage | None = None
     speed: Speed = Speed()
     unstable: tuple[str, ...] = ()
@@ -117,14 +121,19 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def links_down(self) -> list[str]:
-        """The peers that the node cannot reach, once it reports that as a trouble. A reconnect is too short for it."""
+        """The peers that the node cannot reach. The list is empty unless the node reports the problem LINK_DOWN.
+
+        A brief reconnection does not cause that report.
+        """
         if all(trouble.code != LINK_DOWN for trouble in self.troubles):
             return []
         return [peer.name for peer in self.peers.values() if peer.link != "up"]
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node answers us but not its peers, because with a full disk it can persist nothing."""
+        """Whether the node answers status requests but not its peers, because its disk is full and it can persist
+        nothing.
+        """
         return any(trouble.code == DISK_FULL for trouble in self.troubles)
 
 

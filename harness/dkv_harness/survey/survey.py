@@ -1,11 +1,11 @@
 """A ``Survey`` is a snapshot of a whole cluster: the state of each node's process, and what each node has answered.
 
-Whoever polls nodes, at whatever pace, passes the answers to ``survey_of``. So commands, live views, faults, scenarios,
-benchmarks and load tests all judge a cluster by the same rules:
+All code that polls nodes passes the answers to ``survey_of``. So commands, live views, faults, scenarios, benchmarks
+and load tests all assess a cluster by the same rules:
 
-- The *claimant* is the node that answers as leader in the highest term. Faults aim at it, also while it is cut off.
-- The *leader* is the claimant, if a majority can still follow it. The voters are those that it names.
-- A node reports its own *troubles*, such as a full disk. Lag and clock skew need all nodes, and are found here.
+- The *claimant* is the node that answers as leader in the highest term. Faults target it, even if it is cut off.
+- The *leader* is the claimant, if a majority can still follow it. The voters are those that it reports.
+- A node reports its own *troubles*, such as a full disk. Lag and clock skew are found here, by comparing nodes.
 """
 
 from __future__ import annotations
@@ -42,24 +42,30 @@ class State(StrEnum):
 
 LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
-"""The most entries by which a node may lag without a trouble. Under the heaviest load it lags by a few hundred."""
+"""A node that lags by more than this many log entries is reported as having a problem.
+
+Under the heaviest load, a node lags by a few hundred entries.
+"""
 SILENT_S = 2.0
-"""A follower is no spare after this long without a reply to the leader. An idle one replies twice a second."""
+"""A follower that has not replied to the leader for this long no longer counts towards the fault tolerance.
+
+Even an idle follower replies twice per second.
+"""
 DAMAGED = "damaged"
 """The trouble code of a node with damaged files, which is also shown as its role."""
 CLOCK_S_MAX = 5.0
-"""The most by which a node's clock may differ from the median of all clocks without a trouble.
+"""A node whose clock differs from the median of all clocks by more than this is reported as having a problem.
 
-It is generous, because the polls of a busy cluster's nodes may be a second or two apart.
+The limit is generous, because the polls of a busy cluster's nodes may be a second or two apart.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node of a survey.
+    """One node in a snapshot of the cluster's status.
 
     ``status`` is None if the node did not answer or has no role yet. Memory and CPU are None if they were not measured.
-    ``gossip`` is its state as the other nodes see it, and is empty if that is not known.
+    ``gossip`` is the node's state as the other nodes see it, and is empty if that is not known.
     """
 
     name: str
@@ -104,7 +110,9 @@ class Answers:
 
 
 class Report(Protocol):
-    """What a node, or its replica of one group, says of itself: live, or in a run's files."""
+    """The role and term that a node, or its replica of one Raft group, reports. It may be live or from a
+    run's files.
+    """
 
     @property
     def role(self) -> str: ...
@@ -116,7 +124,8 @@ class Report(Protocol):
 def claimant_among(reports: Mapping[str, Report]) -> str:
     """Return the name of the node that claims to lead in the highest term, or "".
 
-    Of two in one term, as in a system that reports no terms, the later name is taken. Kept plans rely on that.
+    If two claim the same term, as in a system that reports no terms, the name that sorts last is chosen. Saved fault
+    plans rely on that choice.
     """
     return max(((its.term, name) for name, its in reports.items() if its.role == "leader"), default=(0, ""))[1]
 
@@ -137,13 +146,16 @@ class Survey:
     autopilot: tuple[Mapping[str, Any], ...] = ()
     table: Table | None = None
     conditions: str = field(default="", kw_only=True)
-    """The cluster's conditions in words, such as "production, flush 2 ms"."""
+    """The cluster's simulated conditions as text, such as "production, flush 2 ms"."""
     removed: tuple[str, ...] = field(default=(), kw_only=True)
     """The stopped nodes that are known to be members no longer. They do not make the cluster degraded."""
     is_adapted: bool = False
     declares_majority: bool | None = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)
-    """What the survey was made of, by the node's name. Unlike ``statuses``, it includes the nodes that have no role."""
+    """The raw answers from which this status was built, by node name.
+
+    Unlike ``statuses``, it includes the nodes that have no role.
+    """
 
     @property
     def needs_majority(self) -> bool:
@@ -155,9 +167,11 @@ class Survey:
         return self.declares_majority
 
     def _looks_like_raft_election(self) -> bool:
-        """Whether all nodes that answer are candidates with a term and a commit index, in a cluster of three or more.
+        """Whether the cluster has three or more nodes, and all that answer are candidates with a term and a commit
+        index.
 
-        A pair may be a primary with its standby. So may a cluster in which a node leads or follows without a majority.
+        That indicates a Raft-like system. Two nodes could be a primary with a standby, and so could a cluster in which
+        a node leads or follows without a majority.
         """
         statuses = self.statuses.values()
         if len(self.members) < 3 or not statuses:
@@ -181,7 +195,9 @@ class Survey:
 
     @cached_property
     def groups(self) -> dict[int, Survey]:
-        """A survey of each Raft group, by the group's number. It is empty unless the cluster is sharded."""
+        """The status of each Raft group as its own ``Survey``, by group number. It is empty unless the cluster is
+        sharded.
+        """
         if self.table is None or len(self.table.groups) < 2:
             return {}
         return {group.id: self._of_group(group) for group in self.table.groups}
@@ -215,7 +231,10 @@ class Survey:
 
     @property
     def group_claimants(self) -> dict[int, str]:
-        """The claimant of each group that has one. Unlike ``group_leaders``, this needs no table of shards."""
+        """Maps each Raft group to the node that claims to lead it in the highest term, if any does.
+
+        Unlike ``group_leaders``, this does not need the shard table.
+        """
         replicas: dict[int, dict[str, Replica]] = {}
         for name, status in self.statuses.items():
             for replica in status.groups:
@@ -224,7 +243,10 @@ class Survey:
 
     @cached_property
     def leader(self) -> Member | None:
-        """The claimant, unless it is cut off from a majority, or so many voters have a later term that it has none."""
+        """The node that claims to lead in the highest term, if a majority can still follow it, and otherwise None.
+
+        A majority cannot follow it if it is cut off from one, or if too many voters are already in a later term.
+        """
         if not self.claimant or self._is_cut_off_leader(member := self.member(self.claimant)):
             return None
         status = self.statuses[member.name]
@@ -235,9 +257,9 @@ class Survey:
 
     @property
     def is_unanimous(self) -> bool:
-        """Whether one node leads and all others follow, or have no part in that, as a witness.
+        """Whether one node leads, and every other node either follows a leader or has no such role, like a witness.
 
-        A new node of dkv is a follower before it knows a leader.
+        A dkv node must also know its leader, because a new node is a follower before it knows one.
         """
         return self.leader is not None and all(
             member.status is not None
@@ -248,7 +270,10 @@ class Survey:
         )
 
     def _is_cut_off_leader(self, member: Member) -> bool:
-        """Whether the node answers as leader although cuts keep it from a majority. It takes a second to notice."""
+        """Whether the node still reports itself as leader although cut links separate it from a majority.
+
+        A leader takes about a second to notice that.
+        """
         if not self.cuts or not self.needs_majority or member.status is None or member.status.role != "leader":
             return False
         voters = member.status.voters or self.names
@@ -280,7 +305,11 @@ class Survey:
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The voters according to the leader, or else to the node that has applied most, or else all nodes."""
+        """The voters according to the leader.
+
+        Without a leader, they are taken from the node with the highest applied index. If no node reports any, all nodes
+        are voters.
+        """
         leader = self.leader
         known = [m.status for m in self.members if m.status is not None and m.status.voters]
         if leader is not None and leader.status is not None and leader.status.voters:
@@ -306,8 +335,8 @@ class Survey:
     def can_lose_safely(self) -> int:
         """Like ``can_lose``, but by the stricter rule of ``dkv status``. It is never negative.
 
-        Voters that are falling behind or do not answer the leader count as lost, and so does one end of each link that
-        is down: a node that reaches a majority cannot be elected if its log is behind.
+        Voters that are falling behind or do not answer the leader count as lost. So does one end of each link that is
+        down, because a node that reaches a majority still cannot be elected if its log is behind.
         """
         down = self._links_down()
         groups = {HOME: self, **self.owners}
@@ -412,9 +441,10 @@ def survey_of(
     is_adapted: bool = False,
     declares_majority: bool | None = False,
 ) -> Survey:
-    """Combine what is known of the nodes' processes with their answers.
+    """Build a ``Survey`` of the cluster from the state of the nodes' processes and from their answers.
 
-    Only a node with a status is believed in the rest, since another process may have got its port.
+    A node's other answers are used only if it has also returned a status, since another process may have taken its
+    port.
     """
     heard = {name: its for name, its in answers.items() if its.status is not None}
     seen = sightings([member.name for member in processes], {name: its.gossip for name, its in heard.items()})
@@ -442,7 +472,7 @@ def _with_answers(process: Member, answers: Answers, gossip: Seen) -> Member:
 
 
 class Health(StrEnum):
-    """The health of a cluster, which is the first word of the headline."""
+    """The health of a cluster, which is the first word of its status line."""
 
     HEALTHY = "healthy"
     DEGRADED = "degraded"
@@ -486,7 +516,10 @@ def serves(survey: Survey) -> bool:
 
 
 def quorum_runs(survey: Survey) -> bool:
-    """Whether enough healthy voters run for one to lead, even if they do not answer yet. A standby may lead alone."""
+    """Whether enough healthy voters are running to elect a leader, even if they do not answer yet.
+
+    In a system that needs no majority, such as a primary with a standby, one running voter is enough.
+    """
     voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
     running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
     return len(running) >= (quorum(len(survey.voters)) if survey.needs_majority else 1)

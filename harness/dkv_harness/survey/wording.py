@@ -1,4 +1,4 @@
-"""A survey in words and in JSON: its headline, and what has changed between two."""
+"""Formats a cluster's status (``Survey``) as text and JSON, and describes the changes between two snapshots."""
 
 from __future__ import annotations
 
@@ -59,7 +59,10 @@ def with_verb(names: Sequence[str]) -> str:
 
 
 def majority_advice(survey: Survey) -> list[str]:
-    """Say what an adapter should declare, if only a minority runs and nothing tells whether that can serve."""
+    """Return the advice to set the adapter's ``elects_by_majority``, or an empty list.
+
+    It is given if only a minority of the nodes runs, and it is unknown whether that minority can serve.
+    """
     if survey.declares_majority is not None or survey.needs_majority or survey.is_leaderless:
         return []
     if 0 < len(survey.running) < quorum(len(survey.voters)):
@@ -94,7 +97,7 @@ def versions(survey: Survey) -> str:
 
 
 def changes(before: Survey, after: Survey) -> list[str]:
-    """Return a sentence for each change between two surveys."""
+    """Return a message for each change between two snapshots of the cluster's status."""
     sentences: list[str] = []
     old = {member.name: member for member in before.members}
     for member in after.members:
@@ -125,16 +128,16 @@ def leader_changes(before: Survey, after: Survey) -> list[str]:
 
 
 def new_decisions(before: Survey, after: Survey) -> list[str]:
-    """Return a sentence for each move that the balancer decided between two surveys."""
+    """Return a message for each move that the shard balancer decided between two snapshots of the cluster's status."""
     if before.table is None or after.table is None:
         return []
     return [decision.sentence for decision in after.table.decisions if decision not in before.table.decisions]
 
 
 def trouble_changes(before: Survey, after: Survey) -> list[str]:
-    """Return a sentence for each trouble that began or ended.
+    """Return a message for each problem of a node that began or ended between two snapshots of the cluster's status.
 
-    NO_LEADER and NO_VOTE are left out, because other sentences report those changes.
+    NO_LEADER and NO_VOTE are left out, because other messages report those changes.
     """
     was, now = (
         {
@@ -166,7 +169,7 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
 
 
 def document(survey: Survey) -> dict[str, Any]:
-    """Return the survey as the document of ``-o json``."""
+    """Return the cluster's status as the JSON document that ``-o json`` prints."""
     leader = survey.leader
     return {
         "health": health(survey).value,

@@ -95,7 +95,7 @@ class Unsupported(NotApplied):
 
 
 class Compacted(Unknown):
-    """A watch cannot resume, because the system has discarded the changes after its revision."""
+    """Raised when a watch cannot resume, because the system has discarded the changes after the watch's revision."""
 
 
 class Transaction(ABC, AdapterCode):
@@ -115,7 +115,8 @@ class Transaction(ABC, AdapterCode):
     async def append(self, key: str, text: str) -> None:
         """Append ``text`` to a key's value.
 
-        The default reads and then writes. Under read committed it must be one atomic step, so override it there.
+        The default implementation reads and then writes. At the isolation level read committed, an append must be one
+        atomic step, so override this method for that level.
         """
         await self.write(key, (await self.read(key) or "") + text)
 
@@ -206,7 +207,9 @@ class Connection(ABC, AdapterCode):
         raise self._lacks("revoke_lease")
 
     async def write_all(self, values: Mapping[str, str], lease: Any = None) -> int:
-        """Set these keys atomically, and return the revision. With a ``lease``, they are removed when that ends."""
+        """Set these keys atomically, and return the revision. With a ``lease``, the keys are removed when the lease
+        ends.
+        """
         raise self._lacks("write_all")
 
     async def lock_with_lease(self, name: str, lease: Any) -> None:
@@ -214,7 +217,7 @@ class Connection(ABC, AdapterCode):
         raise self._lacks("lock_with_lease")
 
     async def revision(self) -> int:
-        """Return the present revision, after which a watch from now begins."""
+        """Return the store's current revision. A watch that starts after this revision sees all changes from now on."""
         raise self._lacks("revision")
 
     def _lacks(self, method: str) -> NotImplementedError:
@@ -234,7 +237,7 @@ class Adapter(ABC, AdapterCode):
     program: Sequence[str] = ()
     """The command that starts a node, without its flags. The user's ``--node-command`` replaces it."""
     install_hint: ClassVar[str] = "install it"
-    """Shown if the program is missing."""
+    """The installation advice that is shown if the system's program is not found."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
     """The supported operations. Add "cas", "delete", "transaction", "watch", "lock" and "lease" as far as they work."""
     nodes_max: ClassVar[int | None] = None
@@ -242,9 +245,9 @@ class Adapter(ABC, AdapterCode):
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
     """The classes of faults that may be injected. The two defaults need no support from the system."""
     clocks: ClassVar[Sequence[str] | None] = None
-    """The clocks, of "wall" and "monotonic", that libfaketime can set without hanging the program.
+    """The clocks ("wall", "monotonic") that libfaketime can change without making the program hang.
 
-    None means untested: clock faults are then injected only if the user names them.
+    None means untested. Clock faults are then injected only if the user requests them by name.
     """
     cas_creates: ClassVar[bool] = True
     """False if a cas cannot expect an absent key. The workloads then create such a key with a plain write."""
@@ -253,12 +256,13 @@ class Adapter(ABC, AdapterCode):
     reads_at_followers: ClassVar[bool] = True
     """False if only the primary serves reads. It is then no violation if another node refuses a read."""
     elects_by_majority: ClassVar[bool | None] = None
-    """Whether no node can lead without a majority of all nodes. If so, nothing waits for a leader among fewer.
+    """Whether a leader needs a majority of all nodes. If so, the testbed does not wait for a leader while fewer run.
 
-    With None, the testbed assumes that only while the nodes look like a Raft cluster in an election.
+    With None, the testbed assumes that a majority is needed only while the nodes look like a Raft cluster in an
+    election.
     """
     ordered_tokens: ClassVar[bool] = False
-    """Whether a later write of any key always gets a higher token. If so, the testbed checks that."""
+    """Whether a later write of any key always gets a higher version token. If so, the testbed checks that."""
     log_indexes: ClassVar[bool] = False
     """Whether ``status`` reports commit indexes that must never fall or be lost. If so, the testbed checks that."""
     fault_settings: ClassVar[Mapping[str, int | str]] = {}
@@ -276,11 +280,14 @@ class Adapter(ABC, AdapterCode):
     loss.
     """
     durability: ClassVar[str] = "not stated"
-    """What an acknowledged write survives, in words. Benchmarks record it with their figures."""
+    """A description of the failures that an acknowledged write survives. Benchmarks record it with their results."""
     linearizable_reads: ClassVar[bool] = True
     """Whether the system claims linearizable reads. Benchmarks compare only reads of the same consistency level."""
     fleet_warning: ClassVar[str] = ""
-    """How this adapter puts the system at a disadvantage under ``FleetUser``, compared with the system's own client."""
+    """A warning that is shown in ``FleetUser`` tests, or "".
+
+    It describes how this adapter puts the system at a disadvantage, compared with the system's own client.
+    """
 
     def __init__(self, program: Sequence[str] = (), settings: Mapping[str, int | str] | None = None) -> None:
         self.program = tuple(program or self.program)
@@ -327,7 +334,7 @@ class Adapter(ABC, AdapterCode):
         return None
 
     async def watchers(self, node: Node) -> int | None:
-        """Return how many watches are open at a node, or None if it does not tell."""
+        """Return how many watches are open at a node, or None if the node does not report that."""
         return None
 
     def crash(self, line: str) -> str | None:

@@ -2,8 +2,8 @@
 
 Client libraries reconnect and resend requests by themselves, which would falsify a history. These classes never do.
 
-Adapters await them, so they cannot use the blocking ``cluster.access.exchange``. Replies are parsed by the
-``ReplyReader`` of dkv's client, which limits their size, as ``generators.link`` does not.
+Adapters need asynchronous connections, so the blocking ``cluster.access.exchange`` cannot be used. Replies are parsed
+by the ``ReplyReader`` of dkv's client, because it limits their size and ``generators.link`` does not.
 """
 
 from __future__ import annotations

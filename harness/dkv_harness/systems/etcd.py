@@ -181,7 +181,10 @@ class EtcdConnection(HttpConnection):
         return revision_of(await self.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts]}))
 
     async def lock_with_lease(self, name: str, lease: str) -> None:
-        """etcd keeps the holder and the waiters as keys under the prefix ``name/``."""
+        """Acquire the lock ``name`` under ``lease``, waiting if necessary.
+
+        etcd stores the holder and the waiters as keys under the prefix ``name/``.
+        """
         await self.call("/v3/lock/lock", {"name": encode(name), "lease": lease})
 
     async def revision(self) -> int:

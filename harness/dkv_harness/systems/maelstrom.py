@@ -55,8 +55,8 @@ It is above all integers of that form, and leaves room below 2**31.
 CLIENTS = 10**12
 """The size of the range, above OTHERS_FROM, from which a connection draws a random client number.
 
-The number is used for requests that are not part of the history. Programs remember requests by client, so the range is
-large enough that no number is used twice.
+That number is used for requests that are not part of the history. Maelstrom programs remember requests by client, so
+the range is large enough that no number is used twice.
 """
 
 
@@ -222,5 +222,7 @@ class Maelstrom(Adapter):
 
     @cached_property
     def _serials(self) -> Iterator[int]:
-        """One counter for all connections, so that a client's message ids keep growing when it changes nodes."""
+        """The counter for message ids. All connections share it, so that a client's ids keep growing when it changes
+        nodes.
+        """
         return itertools.count(1)

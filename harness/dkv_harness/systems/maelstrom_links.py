@@ -26,7 +26,10 @@ SHAPES = "links.json"
 EFFECTS = "effects-{}"
 """The name of a counter file, one for each receiver's address. A late, lost or overtaken message adds a byte to it."""
 WAITING_BYTES_MAX = 64 << 20
-"""The limit on the total size of delayed messages: four of the maximum length. Further messages are dropped."""
+"""The limit on the total size of delayed messages, which is four messages of the maximum size.
+
+Further messages are dropped.
+"""
 
 
 class Carrier:
@@ -71,9 +74,10 @@ class Carrier:
         return f"{(arrivals[0] - now_s) * 1000:.0f} ms late"
 
     def _arrive(self, address: str, until_s: float, deliver: Callable[[bytes], None]) -> None:
-        """Deliver the messages that are due by ``until_s``.
+        """Deliver the delayed messages that are due by ``until_s``.
 
-        They are taken from a heap, which keeps messages with equal times in order. One timer for each would not.
+        They are taken from a heap, which keeps messages with equal arrival times in order. A separate timer for each
+        message would not keep that order.
         """
         waiting = self._waiting[address]
         while waiting and waiting[0][0] <= until_s:
@@ -112,7 +116,9 @@ class CarriedLinks:
         self._layout = layout
 
     def shape(self, shapes: Mapping[Link, Shape]) -> None:
-        """Shape exactly these links from now on. Raises Refused."""
+        """Apply these delay, loss and reordering settings to their links, and clear those of all other links. Raises
+        Refused.
+        """
         for node in self._layout():
             own = {self._node(to).peer_address: shape for (by, to), shape in shapes.items() if by == node.name}
             draft = home_of(node.data_dir) / f"{SHAPES}.new"

@@ -29,7 +29,10 @@ SYNCS_SINCE = (2, 10)
 """The first release that has ``sync_interval``. Older servers flush only every two minutes."""
 DELETED = "KV-Operation: DEL\r\n"
 RACES_MAX = 20
-"""The most attempts of a cas on an absent key. If it loses all these races, it fails with NotApplied."""
+"""The maximum number of attempts of a compare-and-set on an absent key.
+
+If a concurrent write wins each time, the operation fails with NotApplied.
+"""
 NO_MESSAGE = 10037
 WRONG_SEQUENCE = 10071
 """JetStream's error codes for an absent message and for a failed cas.

@@ -23,9 +23,9 @@ from dkv_harness.interfaces import Mismatch, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Transaction
 
 PROMISES = {"serializable": "serializable", "repeatable-read": "snapshot-isolation", "read-committed": "read-committed"}
-"""PostgreSQL's isolation levels, each with the guarantee that its manual promises, by the checker's name for it."""
+"""Maps each of PostgreSQL's isolation levels to the checker's name for the guarantee that its manual promises."""
 USER = "harness"
-"""The database user. It needs no password, so it must not be a superuser, which can run programs on the machine."""
+"""The database user. It has no password, so it must not be a superuser, who could run programs on the machine."""
 NAMESPACES = ("unshare", "--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child")
 """The command prefix that runs PostgreSQL in its own user, IPC and PID namespaces.
 

@@ -1,6 +1,6 @@
-"""The adapter for plain PySyncObj, without the rules that dkv adds to it.
+"""The adapter for plain PySyncObj, without the safety rules that dkv adds to it.
 
-It is the example for a library: ``pysyncobj_node`` is a small server that runs the library as a process.
+It is the example of an adapter for a library: ``pysyncobj_node`` is a small server that runs PySyncObj as a process.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ restore_inet_ntop()
 
 
 class PySyncObjConnection(HttpConnection):
-    """A connection to ``pysyncobj_node``. Reads go through the log, because the library's local reads may be stale."""
+    """A connection to ``pysyncobj_node``. Reads go through the Raft log, because PySyncObj's local reads may
+    be stale.
+    """
 
     async def read(self, key: str) -> Version:
         return Version(await self._commit(cmd="read", key=key))

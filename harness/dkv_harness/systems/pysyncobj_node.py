@@ -24,14 +24,14 @@ COMMIT_S = 5.0
 """How long a command may take to commit before it is answered with 504."""
 BACKLOG = 1_024
 LEADER = 2
-"""The value of ``state`` in the library's status of a leader."""
+"""The value of ``state`` in PySyncObj's status that means that the node is the leader."""
 REFUSALS = (FAIL_REASON.QUEUE_FULL, FAIL_REASON.MISSING_LEADER)
 """The failures after which the command is certainly in no node's log. After any other, its outcome is unknown."""
 REASONS = {number: name for name, number in vars(FAIL_REASON).items() if name.isupper()}
 
 
 class Values(ReplDict):  # type: ignore[misc]
-    """The library's dictionary with two more commands."""
+    """PySyncObj's replicated dictionary, extended by two commands."""
 
     @replicated  # type: ignore[untyped-decorator]
     def read(self, key: str) -> Any:
@@ -46,7 +46,7 @@ class Values(ReplDict):  # type: ignore[misc]
 
 
 class Store:
-    """A blocking interface to the library's ``SyncObj`` and its replicated dictionary."""
+    """A blocking interface to PySyncObj's ``SyncObj`` and its replicated dictionary."""
 
     def __init__(self, own: str, others: list[str], data_dir: Path, settings: dict[str, Any]) -> None:
         conf = SyncObjConf(journalFile=str(data_dir / "journal"), fullDumpFile=str(data_dir / "dump"), **settings)
@@ -95,7 +95,7 @@ class Store:
 
 
 class Server(ThreadingHTTPServer):
-    """The HTTP server, with a thread for each connection as in the library's example."""
+    """The HTTP server, with a thread for each connection as in PySyncObj's own example."""
 
     daemon_threads = True
     request_queue_size = BACKLOG
@@ -109,7 +109,7 @@ class Server(ThreadingHTTPServer):
         TCPServer.server_bind(self)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Ignore connection errors, whose tracebacks would hide the library's own messages in the log."""
+        """Ignore connection errors, whose tracebacks would hide PySyncObj's own messages in the log."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
 

@@ -14,7 +14,10 @@ from dkv_harness.interfaces import Ability
 from dkv_harness.systems.adapter import Adapter
 
 DKV = "dkv"
-"""dkv's name as a system. It has no adapter, because the testbed controls more of it: clocks, disks and members."""
+"""The name of dkv as a system under test.
+
+dkv has no adapter, because the testbed controls more of it than an adapter allows: its clocks, disks and membership.
+"""
 GROUP = "dkv_harness.systems"
 BUILT_IN = {
     "etcd": "dkv_harness.systems.etcd:Etcd",

@@ -31,7 +31,10 @@ DEFAULTS = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns":
 CRASHES = ("OutOfMemoryError", "Unexpected exception, exiting abnormally", "fatal error has been detected")
 SESSION_MS = 30_000
 RACES_MAX = 20
-"""The most attempts of a cas. If it loses all these races with other clients, it fails with NotApplied."""
+"""The maximum number of attempts of a compare-and-set.
+
+If another client's write wins each time, the operation fails with NotApplied.
+"""
 
 
 class ZooKeeperConnection(TcpConnection):
@@ -42,7 +45,10 @@ class ZooKeeperConnection(TcpConnection):
     """
 
     barrier = wire.set_data("", None)
-    """The request that is sent before each read to make it linearizable. It is a write, since sync asks no quorum."""
+    """The request that is sent before each read to make that read linearizable.
+
+    It is a write, because ZooKeeper's ``sync`` does not contact a quorum.
+    """
 
     async def read(self, key: str) -> Version:
         return (await self._read(key))[0]

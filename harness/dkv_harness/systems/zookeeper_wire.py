@@ -30,7 +30,7 @@ _INT = struct.Struct(">i")
 _REPLY = struct.Struct(">iqi")
 _RESULT = struct.Struct(">i?i")
 _ERROR = -1
-"""The type of a multi's result that is an error."""
+"""The type code that marks a result of a multi (ZooKeeper's transaction) as an error."""
 _WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + word for word in (b"world", b"anyone"))
 """An ACL with one rule, which allows every client everything."""
 PACKET_BYTES_MAX = 1 << 20

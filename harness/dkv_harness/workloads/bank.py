@@ -18,14 +18,20 @@ from dkv_harness.systems.clients.dkv_txn import TxnClient
 ACCOUNTS = ("a", "b", "c", "d", "e")
 OPENING_BALANCE = 1000
 AMOUNT_MAX = 300
-"""The largest transfer. Amounts seldom repeat, so a read shows which transfers of unknown outcome happened."""
+"""The maximum amount of a transfer.
+
+The range is wide so that amounts seldom repeat. A read then shows which transfers with an unknown outcome took effect.
+"""
 ATTEMPTS_MAX = 3
 """A transfer is given up after a concurrent write has made this many attempts fail."""
 INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 
 def draw(operation: PlannedOperation) -> dict[str, Any]:
-    """Draw a transfer, in the form that the history records. The operation is the seed, so a replay draws the same."""
+    """Randomly choose a transfer, in the form that the history records.
+
+    The planned operation is the random seed, so a replay chooses the same transfer.
+    """
     rng = random.Random(repr(operation))
     source, target = rng.sample(ACCOUNTS, 2)
     return {"from": source, "to": target, "amount": rng.randint(1, AMOUNT_MAX)}

@@ -21,8 +21,9 @@ LATE_S = 0.1
 """The delay beyond which an operation counts as late."""
 SHORT_TIMEOUT_EVERY = 3
 SHORT_TIMEOUT_S = 0.3
-"""Every third client (SHORT_TIMEOUT_EVERY) has the timeout SHORT_TIMEOUT_S, far shorter than an election. It thus finds
-the new leader while other clients still wait for the old one.
+"""The timeout of every third client (see SHORT_TIMEOUT_EVERY), which is far shorter than an election.
+
+Such a client finds the new leader while other clients still wait for the old one.
 """
 
 

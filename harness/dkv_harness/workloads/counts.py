@@ -1,8 +1,9 @@
-"""``Counts`` are the clients of ``chaos --workload count``. They count, list and wait beside transactions and expiries.
+"""``Counts`` runs the clients of ``chaos --workload count``.
 
-Transaction number n moves the one job from one end of ``JOBS`` to the other, adds a key to ``DONE``, and sets ``STEP``
-to n. Each of the three has a slot of its own. So the transaction spans groups, and yet a read of one is of one state.
-``dkv_harness.checker.counts`` judges the answers.
+They count keys, list keys and wait for keys, while transactions and expiries change those keys. Transaction number n
+moves a single job key from one end of the prefix ``JOBS`` to the other, adds a key under ``DONE``, and sets ``STEP`` to
+n. Each of the three lies in its own slot. So the transaction spans Raft groups, but a read of any one of the three sees
+a single state. ``dkv_harness.checker.counts`` checks the answers.
 """
 
 from __future__ import annotations
@@ -32,33 +33,46 @@ STEP = "count/step"
 TREE = "count/tree/"
 IDLE = f"{JOBS}idle/"
 IDLE_KEYS = 10_100
-"""The keys between the two ends of ``JOBS``. A node examines 10,000 keys at once, so a count may need two pages."""
+"""The number of keys that lie between the two ends of the prefix ``JOBS``.
+
+A node examines 10,000 keys at once, so a count may need two pages.
+"""
 MOVERS = 3
-"""Each moves a key from end to end of ``IDLE``. That takes one group, and so is quick enough to fall between pages."""
+"""The number of clients that each move one key back and forth between the two ends of the prefix ``IDLE``.
+
+Such a move involves only one Raft group, and so is fast enough to happen between two pages of a count.
+"""
 TREE_FOLDERS = [f"{TREE}{number}/" for number in range(7)]
 FOLDER_KEYS = 100
-"""The keys of ``TREE`` never change. They lie in nearly all slots, so every move takes some along."""
+"""The number of keys in each folder under ``TREE``. These keys never change.
+
+They are spread over nearly all slots, so every move of slots between groups moves some of them.
+"""
 CACHE = "count/cache{jobs}/"
 CACHE_KEYS = 20_000
 CACHE_S = 4.0
-"""CACHE_KEYS keys expire together in the group of ``JOBS``, CACHE_S after the first is set. While over 10,000 expired
-keys are left, a count cannot use the index.
+"""CACHE_KEYS keys in the Raft group of ``JOBS`` all expire together, CACHE_S after the first of them is set.
+
+This exercises the slow path of a count, which cannot use the index while over 10,000 expired keys remain.
 """
 CACHE_PAUSE_S = 8.0
 BATCH_KEYS = 1000
 PREPARE_S = 30.0
-"""The timeout before the faults."""
+"""The timeout for writing the initial keys, before the faults begin."""
 TIMEOUT_S = 3.0
-"""The timeout during the faults. A plan's own may be too short for a transaction over three groups."""
+"""The request timeout while faults are injected.
+
+The plan's own timeout may be too short for a transaction over three Raft groups.
+"""
 WAIT_S = 0.2
-"""A wait's timeout, and a short time to live. It is the time of a few transactions."""
+"""The timeout of a wait request, which is also used as a short TTL. A few transactions take about this long."""
 PAUSE_S = 0.04
 """The mean pause after a request. The clients together then make about 200 requests a second."""
 LEVELS: tuple[ReadLevel, ...] = ("linearizable", "linearizable", "strong")
 
 
 def folder_at(step: int) -> str:
-    """The folder that has the job after this step. It sorts before ``IDLE`` and after it in turn."""
+    """Return the folder that holds the job key after this step. It sorts alternately before and after ``IDLE``."""
     return f"{JOBS}{'az'[step % 2]}{step}/"
 
 
@@ -67,7 +81,7 @@ def _ends(mover: int) -> tuple[str, str]:
 
 
 class Counts(SideClient):
-    """Runs the clients for the plan's duration. ``clock`` is the history's clock."""
+    """Runs the clients of the ``count`` workload for the plan's duration. ``clock`` is the history's clock."""
 
     def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float]) -> None:
         self._system = system
@@ -119,7 +133,10 @@ class Counts(SideClient):
         self.answers.hear_step("transaction", STEP, step, step - 1)
 
     async def _move_to_and_fro(self, first: str, last: str, client: AsyncClient) -> None:
-        """Exactly one of the two keys exists, whichever of these transactions take effect."""
+        """Move a key from ``first`` to ``last`` and back, in two transactions.
+
+        Exactly one of the two keys exists at all times, whichever of these transactions take effect.
+        """
         await client.txn().then(Delete(first), Set(last, "")).commit()
         await client.txn().then(Delete(last), Set(first, "")).commit()
 
@@ -136,7 +153,11 @@ class Counts(SideClient):
         self.answers.expect("count", JOBS, await client.count(JOBS, self._rng.choice(LEVELS)), IDLE_KEYS + MOVERS + 1)
 
     async def _get_step(self, client: AsyncClient) -> None:
-        """A get returns as soon as its own group has finished a transaction, which that of ``DONE`` may not have."""
+        """Read ``STEP``, and then check that a count of the keys under ``DONE`` is not behind it.
+
+        A get returns as soon as its own Raft group has finished a transaction, when the group of ``DONE`` may not have
+        finished it yet.
+        """
         known = self.answers.known_step
         self.answers.hear_step("get", STEP, int(await client.get(STEP) or 0), known)
         await self._count_done(client)
@@ -163,7 +184,10 @@ class Counts(SideClient):
         return [key async for key in client.keys(prefix, delimiter="/", level=level, page_size=size, snapshot=snapshot)]
 
     async def _await_step(self, client: AsyncClient) -> None:
-        """Wait for the last step or the next. A count that follows must show it, whatever its group."""
+        """Wait for the effect of the latest known step or of the next step, and then count the keys under ``DONE``.
+
+        The count must include any step that the wait has seen, even if that was in another Raft group.
+        """
         known = self.answers.known_step
         step = max(1, known + self._rng.randrange(2))
         key, until = self._rng.choice([(f"{DONE}{step}", "exists"), (f"{folder_at(step - 1)}job", "gone")])
@@ -189,9 +213,10 @@ class Counts(SideClient):
             self.answers.expect("list", prefix, await self._folders(client, prefix), [])
 
     async def _wait(self, key: str, condition: str) -> Any:
-        """Return any node's answer to a wait, or None if that node says that the time is over. Raises ``Unanswered``.
+        """Send a wait request to a random node, and return its answer, or None if the node reports a timeout.
 
-        A client's own wait would ask again, and so hide a false ``WAIT_TIMEOUT``.
+        Raises ``Unanswered``. The client library is not used, because it would ask again and so hide a false
+        ``WAIT_TIMEOUT``.
         """
         address = self._rng.choice(self._system.roster.nodes).rest
         user = self._system.user

@@ -12,7 +12,7 @@ from dkv_harness.runtime.awake_clock import steady_s
 
 TICK_S = 0.001
 CALLERS = 5
-"""freezegun gives the real time if an ignored module is among this many callers."""
+"""The number of stack frames that freezegun inspects. It returns the real time if one belongs to an ignored module."""
 FROZEN = (
     "{} is frozen, as under freezegun, so timeouts would be wrong and nothing was done: write "
     'freeze_time(…, ignore=["dkv"], real_asyncio=True), or use time-machine'
@@ -36,7 +36,10 @@ def check_clock() -> None:
 
 
 def check_loop_clock() -> None:
-    """Raise UsageError also if the running loop, when it runs its timers, sees another time than dkv's modules do."""
+    """Do ``check_clock``, and also raise UsageError if the running event loop's clock is frozen.
+
+    That is so if the loop sees another time when it runs its timers than dkv's modules see.
+    """
     check_clock()
     clock = asyncio.get_running_loop().time
     read_outside = FunctionType(_read.__code__, {})  # Without globals, a function belongs to no module.

@@ -1,10 +1,11 @@
-"""``LateGrants`` has many grants of locks under way whenever the plan pauses the leader for longer than a lock lasts.
+"""``LateGrants`` keeps many lock grants in flight whenever the plan pauses the leader for longer than a lock's TTL.
 
-Only a pause between a grant's commit and its answer makes the answer late, and the plan's clients are rarely there.
-Near the end of the pause rivals take the same locks, so a late answer that promises too much overlaps with theirs.
+A grant's answer is late only if the pause falls between its commit and the answer, and the plan's clients rarely hit
+that moment. Near the end of the pause, competing clients take the same locks. A late answer that grants too long a
+lease then overlaps with their leases.
 
-Other holders, the *askers*, have locks that outlast the pause. They ask for them again and give up, while a follower
-with their requests becomes the leader.
+A second kind of holder has locks that outlast the pause. These holders keep requesting their locks again and giving up,
+while a follower that has their requests becomes the leader.
 """
 
 from __future__ import annotations
@@ -21,15 +22,24 @@ from dkv_harness.systems.clients.dkv_rough import RoughLockClient
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
 HOLDERS = 64
-"""Enough holders, each with a lock of its own, to keep the leader busy with their answers."""
+"""The number of lock holders, each with its own lock. It is enough to keep the leader busy answering their renewals."""
 ASKERS = 32
-"""Enough that some give up in the very moment in which their node takes over."""
+"""The number of holders that keep requesting their own lock again and giving up.
+
+It is enough for some of them to give up at the very moment when their node becomes the leader.
+"""
 AROUND_S = 0.5
-"""The holders renew for this long before and after the pause is due. The rivals come this long before its end."""
+"""The holders renew their locks from this long before the leader's pause is due until this long after that moment.
+
+The competing clients request the locks this long before the pause ends.
+"""
 
 
 class LateGrants(SideClient):
-    """Runs the holders, rivals and askers. ``rough_client`` makes a rough caller of the lock workload."""
+    """Runs the clients that hold, renew and compete for locks around each long pause of the leader.
+
+    ``rough_client`` makes a ``RoughLockClient``, the lock workload's raw HTTP client.
+    """
 
     def __init__(self, rough_client: Callable[[float, str], Client], plan: Plan, clock: Callable[[], float]) -> None:
         self._rough_client = rough_client

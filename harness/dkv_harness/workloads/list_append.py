@@ -22,15 +22,16 @@ LISTS = ("a", "b", "c", "d")
 STEPS_MAX = 4
 SLOW_SHARE = 0.3
 PAUSE_S_MAX = 0.06
-"""SLOW_SHARE of the appending transactions pause for up to PAUSE_S_MAX before their last step. Many anomalies need one
-transaction that outlasts two others.
+"""A share SLOW_SHARE of the appending transactions pause for up to PAUSE_S_MAX before their last step.
+
+Many anomalies appear only if one transaction lasts longer than two others.
 """
 Step = list[Any]
 """``["r", key, the list or None]`` or ``["append", key, element]``, as a history writes it."""
 
 
 def draw(operation: PlannedOperation) -> list[Step]:
-    """Draw the steps of a transaction. The operation is the seed, so a replay draws the same.
+    """Randomly choose the steps of a transaction. The planned operation is the seed, so a replay chooses the same.
 
     A planned read becomes a transaction that reads all lists. Any other transaction appends at least once.
     """

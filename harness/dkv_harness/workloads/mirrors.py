@@ -20,17 +20,26 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
 MIRRORS = 3
-"""They share a client, which spreads them over the nodes."""
+"""The number of mirrors. They share one client, which spreads their watches over the nodes."""
 TIMEOUT_S = 5.0
 PAUSE_S = 0.3
-"""The mean pause after a batch. A node's history then lasts for minutes, which the run's watchers rely on."""
+"""The mean pause after a batch.
+
+At that pace, a node's history of changes reaches back for minutes, which the run's watchers rely on.
+"""
 BOUND_S = 30.0
-"""The time allowed for the mirrors to catch up with a healthy cluster. One may pause for 10 s before it scans again."""
+"""The time allowed for the mirrors to catch up with a healthy cluster.
+
+A mirror may pause for 10 s before it scans again.
+"""
 POLL_S = 0.1
 
 
 class Mirrors(SideClient):
-    """Runs the writer and the mirrors. There is no check if the nodes' version has no mirrors."""
+    """Runs a client that writes batches, and the mirrors that follow them.
+
+    No check is made if the nodes' version of dkv does not support mirrors.
+    """
 
     def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float], *, is_sharded: bool) -> None:
         self._system = system
@@ -75,7 +84,10 @@ class Mirrors(SideClient):
                     await asyncio.sleep(self._rng.uniform(0, 2 * PAUSE_S))
 
     def _draw_folders(self) -> Sequence[str]:
-        """In a sharded cluster, half of the batches stay within one tag, and the others may span groups."""
+        """Choose the folders from which the next batch takes its keys.
+
+        In a sharded cluster, half of the batches stay within one hash tag, and the others may span Raft groups.
+        """
         if self._is_sharded and self._rng.random() < 0.5:
             return [self._rng.choice(FOLDERS)]
         return FOLDERS
@@ -84,7 +96,10 @@ class Mirrors(SideClient):
         return [self._snapshots.check()] if self._mirrors else []
 
     async def finish(self, context: RunContext) -> list[Check]:
-        """Wait until each mirror equals a scan. A mirror that never changes would show whole batches too."""
+        """Wait until each mirror equals a scan of the store, and record a violation if one does not catch up.
+
+        This check is needed because a mirror that never changes would also show only whole batches.
+        """
         behind = list(self._mirrors)
         has_scanned = False
         give_up = self._clock() + BOUND_S
@@ -104,7 +119,10 @@ class Mirrors(SideClient):
 
     @staticmethod
     def _is_behind(mirror: AsyncMirror, stored: dict[str, str | bytes]) -> bool:
-        """A mirror rightly stands still after the nodes were rolled back to a version without mirrors."""
+        """Whether the mirror differs from the ``stored`` keys without a valid reason.
+
+        A mirror is allowed to stand still after the nodes were rolled back to a version without mirrors.
+        """
         return mirror.snapshot() != stored and not isinstance(mirror.trouble, UpgradePending)
 
     async def stop(self) -> None:

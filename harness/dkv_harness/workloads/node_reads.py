@@ -20,7 +20,9 @@ NODE_READ_WAIT_S = 0.1
 for at most NODE_READ_WAIT_S.
 """
 NODE_READ_KEYS = 3
-"""How many recently used keys the reads at a node cycle through. Every second read is of the key just written."""
+"""How many recently used keys the reads at a node cycle through. Every second read is of the most recently
+written key.
+"""
 
 
 @dataclass

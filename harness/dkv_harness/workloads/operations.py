@@ -30,10 +30,11 @@ ABSENT: Final = Version(None, 0)
 
 @dataclass
 class Known:
-    """The version of each key that any client saw last, which the next cas expects.
+    """The latest version of each key that any client has seen. The next compare-and-set expects that version.
 
-    All clients share it, so that some of their cas operations succeed. ``order`` checks the writes' revisions against
-    real time. Without ``cas_creates``, a cas on a key that is believed absent becomes a plain write.
+    All clients share this object, so that some of their compare-and-set operations succeed. ``order`` checks the
+    writes' revisions against real time. If ``cas_creates`` is false, a compare-and-set on a key that is believed to be
+    absent becomes a plain write.
     """
 
     versions: dict[str, Version] = field(default_factory=dict)

@@ -27,8 +27,10 @@ outnumber that client's connections, so it has to pipeline their requests.
 STEPS_MAX = 32
 """The most requests in one pipeline."""
 PAIR_SHARE = 0.7
-"""The share of pipelines that are a pair: two sets of keys with different tags (see TAGS). A reader waits until it sees
-the second set and then reads the first key, which is the surest way to catch the second overtaking the first.
+"""The share of pipelines that consist of just two sets, on keys with different hash tags (see TAGS).
+
+A reader waits until it sees the second set, and then reads the first key. That is the most reliable way to detect that
+the second set has overtaken the first.
 """
 TAGS = 4
 KEYS_A_TAG = 2
@@ -84,7 +86,10 @@ def _draw_key(rng: random.Random, name: str, tag: int) -> str:
 
 
 def check_senders(connections: Sequence[Sender], tasks: Sequence[Sender]) -> Check:
-    """Check all senders. A violation gets its key, the requests around it, and whether a client library took part."""
+    """Check the results of all senders.
+
+    A violation is extended with its key, the requests around it, and whether a client library was involved.
+    """
     senders = [*connections, *tasks]
     check = judge(senders)
     if check.validity is not Validity.INVALID:
@@ -98,7 +103,11 @@ def check_senders(connections: Sequence[Sender], tasks: Sequence[Sender]) -> Che
 
 
 def _wrong_get(sender: Sender, check: Check) -> Step:
-    """Find the get that a violation is about. A pipeline's steps share one time, so its prefixes are checked again."""
+    """Return the get that a violation is about.
+
+    All steps of a pipeline have the same time, so the get is found by checking longer and longer prefixes of the steps
+    again.
+    """
     for count, step in enumerate(sender.steps, 1):
         if step.time_s == check.time_s:
             prefix = Sender(sender.name, sender.steps[:count])
@@ -108,7 +117,9 @@ def _wrong_get(sender: Sender, check: Check) -> Step:
 
 
 def _requests_around(wrong: Step, sender: Sender, sharing: Sequence[Sender]) -> tuple[str, ...]:
-    """List the last requests on the wrong get's key, and those that ``sharing`` sent together with it."""
+    """Format the last requests on the key of the wrong get, and those that the senders in ``sharing`` sent along with
+    it.
+    """
     sent = [step for step in sender.steps if step.time_s <= wrong.time_s]
     from_s = sent[-1].time_s - TOGETHER_S
     until_s = sent[-1].time_s + TOGETHER_S

@@ -1,10 +1,10 @@
 """``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records what they do in the history.
 
 dkv's cas (compare-and-set) expects a revision, but the checker's model expects a value. If a recorded client has seen
-the revision, its value is known; a cas on any other revision cannot be checked, and is refused.
+the revision, its value is known. A cas on any other revision cannot be checked, and is refused.
 
-The clients spread their reads. A test's load is light, so the leader would invite them all, and a fault of a follower
-would meet none.
+The clients spread their reads over all nodes. Otherwise the leader would attract all reads under a test's light load,
+and no read would be affected by a follower's fault.
 
 Invariant: a process number, which identifies a client in the history, is never used again after an unknown outcome.
 """
@@ -40,7 +40,7 @@ class RecordedClient:
         self._values: dict[tuple[str, int], str] = {}
         self._lock = threading.Lock()
         self.members: tuple[str, ...] = ()
-        """The members' addresses after the test's last change of them."""
+        """The addresses of the cluster's members after the test's latest membership change."""
 
     def client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
@@ -94,7 +94,11 @@ class RecordedClient:
         return made
 
     def _tell_members(self, client: Client | AsyncClient) -> None:
-        """A client learns members from replies, so an idle one would be lost if all the nodes it knows are replaced."""
+        """Add the current members' addresses to the nodes that ``client`` knows.
+
+        A client normally learns the members from replies, so an idle client would lose the cluster if all the nodes
+        that it knows were replaced.
+        """
         for address in self.members:
             client._session.nodes.admit(address)
 

@@ -50,8 +50,9 @@ class Order:
         self.by_key = by_key
         self.newest = NOTHING
         self.floor = NOTHING
-        """The newest write of the cluster that this one replaced. Every later write, to any key, needs a higher
-        revision.
+        """The newest write of the previous cluster, if this cluster has replaced another.
+
+        Every later write, to any key, must get a higher revision.
         """
         self.violation: Check | None = None
         self.writes = 0

@@ -22,7 +22,7 @@ class RunContext:
     tasks: asyncio.TaskGroup
     """For tasks that outlast the load. ``SideClient.stop`` must end them."""
     during_load: AsyncExitStack
-    """Is closed when the load ends, for whatever reason."""
+    """An exit stack that is closed when the load ends, for whatever reason."""
     events: Sequence[Event]
     """The history, which grows during the run."""
     announce: Callable[[str], None]

@@ -58,7 +58,10 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
 
 
 def _batch(rng: random.Random, keys: list[str], value: str) -> list[list[Any]]:
-    """Draw a batch that reads the keys which it changes. If a repetition reads anew, it finds its own writes."""
+    """Generate a random batch that also reads the keys which it changes.
+
+    If a retry wrongly executes the reads again, they return the batch's own writes, which reveals the bug.
+    """
     changed = rng.sample(keys, rng.randint(1, 2))
     commands = [["d", key] if rng.random() < 0.3 else ["w", key, value] for key in changed]
     commands += [["r", key] for key in (*changed, rng.choice(keys))]

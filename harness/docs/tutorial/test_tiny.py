@@ -1,4 +1,4 @@
-"""Each test fails until its planted bug is mended."""
+"""The tutorial's tests of tinystore. Each fails until the bug that was planted for it is fixed."""
 
 from contextlib import suppress
 

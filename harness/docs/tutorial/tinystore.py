@@ -23,7 +23,7 @@ QUORUM = len(NODES) // 2
 PEER_TIMEOUT_S = 0.3
 
 Copy = list[Any]
-"""A counter, a random text that orders writes with the same counter, and the value."""
+"""A node's copy of a key: a version counter, a random text that orders writes with equal counters, and the value."""
 ABSENT: Copy = [0, "", None]
 
 lock = threading.Lock()
@@ -43,7 +43,7 @@ def merge(key: str, offered: Copy) -> Copy:
 
 
 def merge_everywhere(key: str, offered: Copy) -> Copy | None:
-    """The newest copy of all nodes that answer, or None if they are too few."""
+    """Merge ``offered`` into every node's copy of the key. Return the newest copy, or None if no quorum answers."""
 
     def merge_at(node: str) -> Copy | None:
         if node == ADDRESS:

@@ -19,18 +19,26 @@ from dkv_harness.systems.supervised.adapted import PROBE_KEY
 TIMEOUT_S = 5.0
 """The timeout of a request with all its attempts. It is the default of dkv's client."""
 ATTEMPT_S = 1.0
-"""The timeout of one attempt. A set that waits for three flushes of the slow disk, at 200 ms each, still succeeds."""
+"""The timeout of one attempt.
+
+It is long enough for a set that waits for three flushes of a slowed disk, at 200 ms each.
+"""
 PROBE_EVERY_S = 0.05
-"""How often a node that has failed is probed. A measured stall is too long by at most this."""
+"""How often a node that has failed is probed. A measured stall is overestimated by at most this much."""
 CONNECTIONS_MIN = 32
-"""The connections opened to each node before the load, since a new ZooKeeper session costs a transaction."""
+"""The number of connections opened to each node before the load starts.
+
+They are opened in advance because each new ZooKeeper session costs a transaction.
+"""
 ATTEMPTS_MAX = 256
-"""The most concurrent attempts at one node; further requests wait. It is a little more than the requests that one of
-three nodes gets within ATTEMPT_S.
+"""The maximum number of concurrent attempts at one node. Further requests wait.
+
+It is a little more than the number of requests that one of three nodes gets within ATTEMPT_S.
 """
 DIALLING_MAX = 32
-"""The most connections being opened to one node at a time. ZooKeeper's listen backlog is 50, and after an overflow TCP
-retries only a second later.
+"""The maximum number of connections that are being opened to one node at a time.
+
+ZooKeeper's listen backlog is 50, and after an overflow TCP retries only a second later.
 """
 
 DESCRIPTION = (
@@ -76,7 +84,7 @@ class CommonPolicy:
                 idle.pop().close()
 
     async def do(self, operation: Operation, *, is_write: bool) -> None:
-        """Repeat the operation until a node acknowledges it. Raises Unknown after ``TIMEOUT_S``."""
+        """Retry the operation until a node acknowledges it. Raises Unknown after ``TIMEOUT_S``."""
         code = "TIMEOUT"
         try:
             async with asyncio.timeout(TIMEOUT_S):
@@ -109,8 +117,9 @@ class CommonPolicy:
     async def _attempt(self, node: Node, operation: Operation) -> str:
         """Try the operation once, for up to ATTEMPT_S. Return its error code, or "" for success.
 
-        An attempt that times out continues in the background, so that its connection can be reused. Closing it would
-        turn each hiccup into a storm of new connections, from which ZooKeeper does not recover under this load.
+        An attempt that times out continues in the background, so that its connection can be reused. Closing the
+        connection would turn each short pause into a flood of new connections, from which ZooKeeper does not recover
+        under this load.
         """
         until_s = asyncio.get_running_loop().time() + ATTEMPT_S
         exchange = self._spawn(self._exchange(node, operation, until_s))
@@ -141,7 +150,10 @@ class CommonPolicy:
         return "" if is_in_time else "TIMEOUT"
 
     def _idle_connection(self, node: Node) -> Connection | None:
-        """Take the node's open connection that has been idle longest, so that no session expires; None if none."""
+        """Take the open connection to the node that has been idle longest, or return None if there is none.
+
+        This order uses every connection regularly, so that no session expires.
+        """
         idle = self._idle[node]
         while idle:
             if (connection := idle.popleft()).is_open:

@@ -48,11 +48,14 @@ ROUNDS = 3
 WINDOW_S = 8
 """WINDOW_S is how long an event's effect is measured: several times the default election timeouts of dkv and etcd."""
 HEALED_S = 4.0
-"""The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
+"""The maximum measuring time after the events ``heal`` and ``resume``, which only need to show a node's return."""
 WARM_S = 1.0
-"""The warm-up load before the quiet window."""
+"""The duration of the warm-up load, which precedes the baseline measurement before the first event."""
 JIT_WARM_S = 30.0
-"""The warm-up of a JVM. After only 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow."""
+"""The warm-up time for a system on a JVM.
+
+After only 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow.
+"""
 START_S = 8.0
 """The estimated time to start a cluster, preload its keys, warm it up and stop it."""
 SYSTEM_OF: Mapping[Via, str] = {

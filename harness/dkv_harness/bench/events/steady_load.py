@@ -1,8 +1,8 @@
 """The load generator of ``bench --matrix events``: sets and gets at a constant rate, timed from their due times.
 
-It runs in its own process, so that the threads that carry out events and relay packets do not delay it. The process
-sends a message after its warm-up, and then load until its input ends. Each message to it is a ``Node`` that has joined.
-At the end it sends every request's result.
+It runs in its own process, so that the threads that carry out events and relay packets do not delay it. After its
+warm-up, the process sends a message to its parent. It then sends load until its input is closed. Each message that it
+receives is a ``Node`` that has joined. At the end it sends every request's result to the parent.
 """
 
 from __future__ import annotations
@@ -34,12 +34,18 @@ from dkv_harness.systems.adapter import Connection, Node
 from dkv_harness.systems.connections import HttpConnection
 
 RATE_PER_S = 300
-"""The rate of sets, and also of gets. No system is busy at this rate, yet a request starts every few milliseconds."""
+"""The rate of sets, and also of gets, per second.
+
+It is low enough that no system is busy, and high enough that a request starts every few milliseconds.
+"""
 VALUE = "v" * 16
 FILLERS = 16
 """The number of concurrent sets while the keys are preloaded."""
 THREADS_MAX = 1_024
-"""The most threads that share one ``Client``. Further calls wait for a thread, and the wait counts in their latency."""
+"""The maximum number of threads that share one ``Client``.
+
+Further calls wait for a thread, and the wait counts in their latency.
+"""
 MEMBERS_POLL_S = 0.25
 """How often the cluster is checked for new nodes to announce to the generator."""
 
@@ -68,8 +74,8 @@ class Job(msgspec.Struct, frozen=True):
 async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncIterator[list[Request]]:
     """Run the load during the ``with`` block. The yielded list is filled when the block ends. Raises HarnessError.
 
-    ``members`` returns the current nodes. Nodes that join must get load too, or their faults would have no effect on
-    it.
+    ``members`` returns the current nodes. Nodes that join must get load too, or faults at these nodes would not affect
+    the measurement.
     """
     child = ChildProcess(NAME, _generate, job, start_s=job.warm_s + SLACK_S, is_quiet=True)
     try:

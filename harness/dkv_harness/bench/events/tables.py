@@ -28,8 +28,9 @@ FIGURES = {
 """The fields of ``event_costs.KindCost`` that get a table, and their headings."""
 FLOODS = "The flood's own requests: successes per second; failures; writes of unknown outcome among those"
 QUIET_SLOW_PER_CENT_MAX = 1.0
-"""The percentage of slow requests in the quiet window above which a system gets a caveat. On an idle machine there are
-none, and one hiccup of 0.1 s stays below this.
+"""A system gets a warning if more than this percentage of its requests are slow before the first event.
+
+On an idle machine no request is slow, and a single pause of 0.1 s stays below this limit.
 """
 LEFT_OUT = "left out"
 MISSED = "missed"
@@ -37,7 +38,11 @@ MISSED = "missed"
 
 @dataclass(frozen=True)
 class EventTable:
-    """All rounds of one list of events. An event is identified by its number in the list; 0 is the quiet window."""
+    """The results of all rounds of one list of events.
+
+    An event is identified by its number in the list. Number 0 is the baseline before the first event (the *quiet
+    window*).
+    """
 
     listed: EventList
     rows: Sequence[EventRow]
@@ -97,7 +102,7 @@ class EventTable:
         ]
 
     def flooded(self, number: int, system: str) -> dict[str, float] | None:
-        """Return the medians of what floods got done in the event's window, or None if there was no flood."""
+        """Return the median counts of the background floods' operations during the event, or None if no flood ran."""
         rounds = [floods for cost in self.costs(number, system) if (floods := cost.get("floods"))]
         if not rounds:
             return None
@@ -108,7 +113,7 @@ class EventTable:
         }
 
     def flood_grid(self) -> tuple[list[str], list[list[str]]]:
-        """Like ``grid``, for the table FLOODS. Only windows with a flood have a row."""
+        """Like ``grid``, but for the table of background floods (FLOODS). Only events with a flood have a row."""
         rows = []
         for number, command in enumerate(self.commands):
             if any(found := [self.flooded(number, system) for system in self.systems]):
@@ -129,7 +134,7 @@ class EventTable:
             yield f"Left out for {wording.style(system).label}: {', '.join(those)} ({reason})."
 
     def caveats(self) -> Iterator[str]:
-        """Yield a caveat for each system that was already slow in the quiet window."""
+        """Yield a warning for each system that was already slow in the baseline before the first event."""
         for system in self.systems:
             if (slow := self.median(0, system, "slow_per_cent") or 0) > QUIET_SLOW_PER_CENT_MAX:
                 yield (

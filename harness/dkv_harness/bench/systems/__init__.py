@@ -1,1 +1,3 @@
-"""The ``Contender`` classes of the systems that ``bench`` measures, and the load generator for adapters."""
+"""The ``Contender`` classes of the systems that ``bench`` measures, and a load generator that works with any
+adapter.
+"""

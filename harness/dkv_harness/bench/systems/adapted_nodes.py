@@ -70,7 +70,7 @@ class AdaptedNodes(Contender):
         return self._once(address, lambda connection: connection.write(PROBE_KEY, "serving"), timeout_s) is not None
 
     def holds(self, address: str, key: str) -> bool:
-        """Return whether the node has the key, by the only kind of read that an adapter has."""
+        """Return whether the node has the key. This uses a normal read, because an adapter offers no stale read."""
         version = self._once(address, lambda connection: connection.read(key), STATUS_S)
         return version is not None and version.value is not None
 

@@ -26,7 +26,10 @@ from dkv_harness.systems.clients.adapted_client import answer_of
 from dkv_harness.systems.etcd import Etcd
 
 QUOTA_BYTES = 8 << 30
-"""etcd's storage quota. It keeps all revisions until compacted, so its default 2 GiB would fill with large values."""
+"""etcd's storage quota.
+
+etcd keeps all revisions until they are compacted, so large values would fill its default of 2 GiB.
+"""
 
 
 class EtcdGrpcNodes(AdaptedNodes):
@@ -76,7 +79,10 @@ class PySyncObjNodes(HttpContender, AdaptedNodes):
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """The user's choice of programs; None means the one found on this machine. ``builds`` are other builds of dkv."""
+    """The programs that the user chose for the systems under test.
+
+    None means the program that is found on this machine. ``builds`` are other builds of dkv.
+    """
 
     node_command: str | None = None
     etcd: str | None = None
@@ -120,7 +126,7 @@ def adapter_of(system: str, programs: Programs) -> Adapter:
 
 
 def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
-    """Create the contender for a system, with ``count`` nodes, without starting it. Raises Refused."""
+    """Create a cluster of ``system`` with ``count`` nodes, without starting it. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
             return DkvNodes(path, count, build, programs.port_offset, hosts=programs.hosts)

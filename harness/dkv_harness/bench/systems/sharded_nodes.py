@@ -26,7 +26,7 @@ from dkv_harness.generators.routed_load import Counts, RoutedLoad, Work
 SETTLE_S = 90.0
 """The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""
 POLL_S = 0.25
-"""How often the table is read. The Python client uses the same interval while slots move."""
+"""How often the shard table is read. The Python client uses the same interval while slots move."""
 WARM_S = 0.3
 """The duration of the unmeasured warm-up, in which nodes accept the connections and their queues fill."""
 
@@ -127,7 +127,7 @@ class ShardedNodes(DkvNodes):
             await generator.stop()
 
     async def _follow(self, generator: RoutedLoad) -> None:
-        """Keep updating the generator's leaders from the table.
+        """Keep reading the shard table, and update the group leaders to which the load generator sends its requests.
 
         Redirects are not enough, because the leader of the home group (group 1) relays requests without redirecting.
         """
@@ -150,7 +150,7 @@ class ShardedNodes(DkvNodes):
 
         If ``ends`` is true, the load is then stopped and the outstanding replies are counted, so that no slow request
         is missed. Otherwise the load continues, so every client is busy for the whole period. That is needed for an
-        accurate rate when requests take long.
+        accurate throughput when requests take long.
         """
         before_s = self.cpu_s()
         own_s = time.process_time()
@@ -200,7 +200,10 @@ def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
 
 
 def moved_slots(before: Table, after: Table) -> list[int]:
-    """Return the slots that have moved. Their epochs are compared, so a slot that moved back also counts."""
+    """Return the slots that have moved between two shard tables.
+
+    This compares the number of each slot's last move (its *epoch*), so a slot that moved away and back also counts.
+    """
     return [slot for slot, epoch in enumerate(before["epochs"]) if after["epochs"][slot] != epoch]
 
 

@@ -1,4 +1,4 @@
-"""ZooKeeper's ``Contender``. Its requests are encoded in advance, so the client does not limit the rate."""
+"""ZooKeeper as a system under test. Its requests are encoded in advance, so the client does not limit throughput."""
 
 from __future__ import annotations
 

@@ -202,7 +202,10 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return answered
 
     def _ended(self, stream: int, *, is_reset: bool) -> tuple[int, ...]:
-        """End a stream, and return its entry for the result of ``feed``; empty for a reset after the trailers."""
+        """End a stream, and return its item for the result of ``feed``: the request's send time, or FAILED.
+
+        The result is empty if the stream has already ended, as when a reset follows the trailers.
+        """
         if (sent_ns := self._calls.pop(stream, None)) is None:
             return ()
         is_good = stream in self._with_message and not is_reset

@@ -1,7 +1,8 @@
-"""HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. Pure.
+"""HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. No I/O.
 
-It does not build on ``generators.link``, for two reasons. A wire has no socket, so that one loop drives all systems'
-protocols alike. And a ``Link`` runs four Python calls for each reply, where this runs one.
+It does not build on ``generators.link``, for two reasons. First, a ``Wire`` must not own a socket, so that one loop can
+drive all systems' protocols alike. Second, a ``Link`` makes four Python calls for each reply, whereas this module makes
+one.
 """
 
 from __future__ import annotations
@@ -40,5 +41,5 @@ class Http1Wire(Wire[bytes]):
         return self._answered(successes)
 
     def on_message_complete(self) -> None:
-        """Called by the parser."""
+        """Record whether a reply had status 200. The HTTP parser calls this at the end of each reply."""
         self._successes.append(self._parser.get_status_code() == 200)

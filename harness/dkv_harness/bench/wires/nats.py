@@ -45,7 +45,10 @@ class NatsWire(Wire[tuple[bytes, bytes]]):
         return self._with_pending(b"".join(map(self._inbox.join, requests)), len(requests), now_ns)
 
     def feed(self, data: bytes) -> list[int]:
-        """See ``Wire.feed``. An acknowledgement is one line of JSON, and no other line begins with a brace."""
+        """Parse received bytes, and return the send time of each answered request, or FAILED (see ``Wire.feed``).
+
+        An acknowledgement is one line of JSON, and no other line begins with a brace.
+        """
         *lines, self._rest = (self._rest + data).split(b"\r\n")
         successes = []
         for line in lines:

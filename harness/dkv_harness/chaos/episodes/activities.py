@@ -1,4 +1,4 @@
-"""Starts a step's activity, and either interrupts it with an obstacle or lets it finish."""
+"""Starts a step's Raft activity, such as an election, and either interrupts it with a fault or lets it finish."""
 
 from __future__ import annotations
 
@@ -24,23 +24,35 @@ from dkv_harness.survey.status import NodeStatus
 
 NAME = "changes keep a majority"
 NOTICE_S = 3.0
-"""A leader must have noticed a fault of this age. dkv counts a voter as alive for 2 s after its last answer."""
+"""The time after which a leader must have noticed a fault at another node.
+
+dkv counts a voter as alive for 2 s after its last answer.
+"""
 ELECTIONS_MAX = 4
 JOIN_S = 2.0
-"""An activity is stopped after ELECTIONS_MAX election timeouts, however far it has got. A join has JOIN_S more."""
+"""The extra time that a node's join gets before it is stopped.
+
+Any other activity is stopped after ELECTIONS_MAX election timeouts, however far it has got.
+"""
 NOT_FELT = "no majority had served since a fault began, so a leader need not have noticed it before a removal"
 SPARE_NAMES = 2
-"""A long run uses up the names of nodes. Its members then stay, and healing can still restore the size."""
+"""The number of unused node names that are reserved for restoring the cluster's size when an episode is healed.
+
+Each new node needs a new name, so a long run uses the names up. From then on its steps no longer change the members.
+"""
 FILL_ENTRIES = 10
 FILL_ROUNDS_MAX = 8
 """The log is filled in rounds of FILL_ENTRIES writes, until the leader has trimmed it."""
 HARMLESS_TO_CHUNKS = (Obstacle.CUT, Obstacle.DUPLICATE, Obstacle.SLOW_DISK)
 CHUNK_DELAY_SHARE = 0.7
-"""A delayed chunk takes this share of the election timeout, which is just too short for a retry."""
+"""The delay of each snapshot chunk, as a fraction of the election timeout. It is just too short to cause a retry."""
 
 
 class ActivityRun:
-    """One step's activity under the leader ``leader``. ``subject`` is the node that it is about."""
+    """Runs one step's Raft activity, such as an election or a join, while ``leader`` is the leader.
+
+    ``subject`` is the node that the activity concerns.
+    """
 
     def __init__(self, context: Context, step: Step, leader: str, subject: str, election_s: float) -> None:
         self._context = context
@@ -54,7 +66,10 @@ class ActivityRun:
 
     @classmethod
     def of(cls, context: Context, step: Step, election_s: float) -> ActivityRun | None:
-        """Give the step's roles to nodes. Return None if the cluster is in no state for its activity."""
+        """Choose the nodes for a step's activity, and return its run.
+
+        Return None if the cluster's current state does not allow the activity.
+        """
         view = context.view
         leader = view.leader(context.healthy)
         if leader is None:
@@ -74,7 +89,9 @@ class ActivityRun:
     # ---- an activity that is interrupted
 
     async def interrupt(self) -> None:
-        """Start the activity, and leave all links broken once it has got as far as the step says."""
+        """Start the activity, and cut all links once it has reached the stage that the step specifies. They
+        stay cut.
+        """
         context = self._context
         step = self._step
         await self._prepare()
@@ -104,9 +121,10 @@ class ActivityRun:
 
     @asynccontextmanager
     async def _slow_snapshot(self) -> AsyncIterator[dict[Link, Shape]]:
-        """Yield the shapes that delay a snapshot's chunks, if the obstacle alone would not, and record that fault.
+        """Yield the link settings that delay a snapshot's chunks, and record that as a fault.
 
-        A small snapshot takes milliseconds, so the cut would always come after its end.
+        Nothing is delayed if the step's own fault already slows the snapshot down. A small snapshot takes milliseconds,
+        so without a delay the links would always be cut after it has finished.
         """
         step = self._step
         experiment = self._context.experiment
@@ -123,7 +141,11 @@ class ActivityRun:
         life.note_healed()
 
     async def _prepare(self) -> None:
-        """An election and a snapshot each need a node to be away, which a bare majority could not spare."""
+        """Bring the cluster into the state that the step's activity needs.
+
+        An election and a snapshot each need one node to be unavailable, and a minimal majority cannot spare one. So the
+        other nodes' faults are healed first.
+        """
         activity = self._step.activity
         if activity is Activity.ELECTION:
             await self._injector.apply(Faults())
@@ -158,14 +180,20 @@ class ActivityRun:
         await asyncio.sleep((self._step.stage - 1) * 2 * POLL_S)
 
     def _state(self) -> frozenset[tuple[object, ...]]:
-        """The state of the healthy nodes, without what every write changes. A joiner counts once it has the voters."""
+        """Return a summary of the healthy nodes' states, without the fields that every write changes.
+
+        A joining node is included once it knows the list of voters.
+        """
         statuses = [self._view.fresh[node] for node in self._context.healthy if node in self._view.fresh]
         return frozenset((its.role, its.term, its.voters, its.first_index) for its in statuses if len(its.voters) > 1)
 
     # ---- a change of members that the faulty nodes miss
 
     async def finish(self) -> None:
-        """Make the whole change. Raises Violation if the cluster accepts a removal that costs its majority."""
+        """Run the membership change to its end, without interrupting it.
+
+        Raises Violation if the cluster accepts a removal that leaves it without a healthy majority.
+        """
         context = self._context
         clock = context.experiment.clock
         faulty = set(self._injector.faults.nodes)
@@ -193,7 +221,10 @@ class ActivityRun:
         context.show()
 
     async def _wait_until_noticed(self) -> float | None:
-        """Wait until the faults are NOTICE_S old, and return their age. None if some have not been felt yet."""
+        """Wait until the nodes' faults are NOTICE_S old, so that the leader must have noticed them. Return their age.
+
+        Return None if no majority has served yet since one of the faults began.
+        """
         tolerated_s = self._injector.tolerated_s
         if tolerated_s.keys() != self._injector.faults.nodes.keys():
             self._context.story.skip(NOT_FELT)
@@ -310,7 +341,11 @@ class ActivityRun:
         self._record(kind, node, lambda status: bool(status.voters) and node not in status.voters)
 
     def _record(self, kind: str, node: str, shows_change: Callable[[NodeStatus], bool]) -> None:
-        """Record a request. It has fired if the status of some node, which did not show the change, now does."""
+        """Record a request to change the members or the leader as a fault.
+
+        It counts as having taken effect once ``shows_change`` is true of the status of a node for which it was false
+        before.
+        """
         view = self._view
         witnesses = [name for name, status in view.known.items() if not shows_change(status)]
 

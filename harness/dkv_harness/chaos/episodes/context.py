@@ -1,4 +1,4 @@
-"""``Context`` has what the parts of a step share."""
+"""``Context`` holds the objects that the parts of an episode's step share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 CHANGE_S = 8.0
-"""The time for a change of members that is not interrupted. In a sharded cluster it moves replicas."""
+"""The time allowed for a membership change that is not interrupted. In a sharded cluster it also moves replicas."""
 
 
 class Violation(Exception):
@@ -55,7 +55,7 @@ class Context:
         self.story.show(self.view.states)
 
     def violation(self, name: str, sentence: str, onset_s: float, stalled: list[str] | None = None) -> Violation:
-        """Tell what went wrong, and return the exception to raise."""
+        """Add a violation to the episodes' report, and return the exception to raise."""
         self.story.note_violation(self.experiment.clock(), sentence, self.view.states)
         check = Check(name=name, validity=Validity.INVALID, sentence=sentence)
         return Violation(onsets.dated(check, onset_s, stalled or ()))

@@ -1,4 +1,7 @@
-"""``FaultLog`` numbers the episodes' faults, which no plan lists, and keeps the ``LifeCycle`` of each."""
+"""``FaultLog`` numbers the faults that episodes inject, and keeps the ``LifeCycle`` of each.
+
+These faults are chosen during the run, so the plan does not list them.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,11 @@ from dkv_harness.interfaces import Link
 
 
 class FaultLog:
-    """``faults`` are those that were begun, in the form of planned faults. So a run is judged as one with a plan."""
+    """Records the faults that episodes inject.
+
+    ``faults`` lists those that were begun, in the same form as planned faults. So the run can be judged like one whose
+    plan lists its faults.
+    """
 
     def __init__(self, clock: Callable[[], float], record: Callable[[FaultRecord], None]) -> None:
         self._clock = clock
@@ -28,13 +35,16 @@ class FaultLog:
         return life
 
     def request(self, kind: str, node: str, evidence: Evidence) -> None:
-        """Record a request to change the members or the leader. It may take effect until ``probe_requests``."""
+        """Record a request to change the members or the leader.
+
+        ``evidence`` detects whether it took effect, which counts until ``probe_requests`` is called.
+        """
         life = self.begin(kind, [node], "requested")
         life.note_healed()
         self._requests.append((life, evidence))
 
     async def look_at_requests(self) -> None:
-        """Note the changes that have begun. A new leader may undo them."""
+        """Record which of the requested changes have begun to take effect, before a new leader can undo them."""
         for life, evidence in self._requests:
             await life.look(evidence)
 

@@ -14,7 +14,10 @@ from dkv_harness.interfaces import Link, Shape
 
 DROPPED = Shape(loss=1.0)
 HELD = Shape(delay_s=60.0)
-"""The longest delay that a fault hook accepts. The messages arrive when the shape is taken away."""
+"""The link setting that holds messages back, using the longest delay that a node's fault hook accepts.
+
+The messages arrive when the setting is removed.
+"""
 
 _NOT_SENDING = (NodeFault.ISOLATED, NodeFault.LATE, NodeFault.MUTE)
 _NOT_RECEIVING = (NodeFault.ISOLATED, NodeFault.LATE, NodeFault.DEAF)
@@ -27,9 +30,10 @@ _DISKS: Mapping[NodeFault | None, Mapping[str, Any]] = {
 
 @dataclass(frozen=True)
 class Faults:
-    """The ``nodes`` that have a fault, and the shapes and disk settings of an obstacle.
+    """All current faults of an episode: the faulty ``nodes``, and the link and disk settings that interrupt an
+    activity.
 
-    With ``is_frozen`` no link works, so that the nodes stay in the state in which an activity was interrupted.
+    If ``is_frozen`` is true, no link works, so that the nodes stay in the state in which the activity was interrupted.
     """
 
     nodes: Mapping[str, NodeFault] = field(default_factory=dict)
@@ -44,10 +48,11 @@ class Faults:
         return {**self.disks.get(node, {}), **_DISKS.get(self.nodes.get(node), {})}
 
     def links(self, names: Collection[str], *, can_drop: bool) -> tuple[set[Link], dict[Link, Shape]]:
-        """Return the links to cut, and those to shape.
+        """Return the links to cut, and the settings (``Shape``) of the links that drop or delay messages.
 
-        If the nodes ``can_drop`` single messages, a link that must not work stays connected. It then works again at
-        once when it is healed, whereas TCP would wait for its next retransmission.
+        ``can_drop`` says that the nodes can drop single messages. A link that must not work then stays connected and
+        drops all messages. So it works again at once when it is healed, whereas TCP would wait for its next
+        retransmission.
         """
         links = [*itertools.permutations(names, 2)]
         cut_off = self.having(NodeFault.CUT)

@@ -11,7 +11,10 @@ from dkv_harness.survey.status import NodeStatus
 
 UNSETTLED = "the healed cluster did not come to rest, which ended the episodes"
 BOUNDS = 2
-"""Healing may take so many times as long as a recovery, since it may include a removal and a join."""
+"""The time allowed for healing an episode, as a multiple of the time allowed for a recovery.
+
+Healing takes longer because it may include a removal and a join.
+"""
 
 
 class Healing:
@@ -20,10 +23,13 @@ class Healing:
         self._view = context.view
         self._world = context.experiment.world
         self._last_index: int | None = None
-        """What all nodes must apply. Under load they are never at the same index, so it is noted once."""
+        """The log index that all nodes must apply before the cluster counts as healed.
+
+        It is recorded once, because under load the nodes are never at the same index.
+        """
 
     async def run(self) -> bool:
-        """Return whether the cluster has come to rest in time. If not, the run's final checks judge it."""
+        """Heal the cluster, and return whether it became stable in time. If not, the run's final checks judge it."""
         context = self._context
         clock = context.experiment.clock
         began_s = clock()
@@ -38,7 +44,7 @@ class Healing:
         return True
 
     async def _advance(self) -> bool:
-        """Make the next change, if one is due. Return whether the cluster is at rest."""
+        """Make the next change that healing needs, if one is due. Return whether the cluster is fully healed."""
         view = self._view
         await self._context.injector.start_dead()
         leader = view.leader(view.nodes)
@@ -59,7 +65,11 @@ class Healing:
         return False
 
     def _unfinished_removals(self, leader: NodeStatus) -> list[str]:
-        """A sharded cluster keeps its replicas off a node for a minute after a request to remove it has failed."""
+        """Return the nodes whose removal was requested, and has to be completed before the cluster is healed.
+
+        In a sharded cluster this includes nodes that still vote, because it keeps its replicas off a node for a minute
+        after a failed request to remove that node.
+        """
         asked = [node for node in self._world.system.nodes if node in self._world.leaving]
         return [node for node in asked if node not in leader.voters or len(leader.groups) > 1]
 
@@ -75,7 +85,7 @@ class Healing:
         return has_applied
 
     async def _remove(self, node: str, leader: str) -> None:
-        """A request that is refused is repeated after the next poll."""
+        """Ask the cluster to remove ``node``. If it refuses, the caller retries after the next poll."""
         self._world.leaving.add(node)
         system = self._context.dkv
         if node == leader:

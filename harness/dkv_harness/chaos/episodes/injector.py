@@ -29,9 +29,10 @@ SLOW_CLOCK_RATE = 0.1
 
 
 class Injector:
-    """``faults`` is the present state. ``kinds`` decides whether a kill is a power loss, and whether it tears writes.
+    """Applies an episode's faults to the real nodes. ``faults`` has the faults that are currently in place.
 
-    Invariant: a node runs unless it has a fault that ends it, or has left the cluster.
+    ``kinds`` decides whether a kill is a power loss, and whether it tears writes. Invariant: a node runs unless it has
+    a fault that ends its process, or has left the cluster.
     """
 
     def __init__(self, world: World, view: View, log: FaultLog, kinds: Collection[str], rng: random.Random) -> None:
@@ -44,10 +45,13 @@ class Injector:
         self.joiners: set[str] = set()
         """The nodes that are about to be started, whose links need their faults in advance."""
         self.tolerated_s: dict[str, float] = {}
-        """For each faulty node, when a majority first served without it. From then a leader can notice the fault."""
+        """For each faulty node, the time at which a majority first served without it.
+
+        From that time on, a leader is able to notice the fault.
+        """
         self._active: dict[str, list[tuple[LifeCycle, Evidence]]] = {}
         self._cut: tuple[LifeCycle, Evidence] | None = None
-        """The cut of all links, while the faults are frozen."""
+        """The record and the evidence of the fault that cuts all links, while that fault is in place."""
 
     async def apply(self, faults: Faults, restarted: Collection[str] = ()) -> None:
         """Change to these faults, and kill and start the nodes in ``restarted``."""
@@ -99,13 +103,15 @@ class Injector:
             self._cut = None
 
     async def probe_cut(self) -> bool:
-        """Wait within a limit until the cut of all links has stopped a message, and return whether it has."""
+        """Wait, for a limited time, until the cut of all links has blocked a message. Return whether it has."""
         assert self._cut is not None, "the links are not all cut"
         life, was_felt = self._cut
         return await life.probe(was_felt, hold_s=HOLD_S)
 
     async def _watch_links(self, faults: Faults) -> Evidence:
-        """Return the evidence that the links which ``faults`` break have stopped any traffic from now on."""
+        """Return a function that checks whether the links that ``faults`` break have blocked any traffic since this
+        call.
+        """
         cuts, shapes = faults.links(self._view.nodes, can_drop=self._world.hooks is not None)
         if cuts:
             return await evidence.watch_cuts(self._world, cuts)
@@ -124,7 +130,7 @@ class Injector:
         return bool(clocks.get("monotonic", {}).get("rate") == SLOW_CLOCK_RATE)
 
     async def _end(self, node: str) -> None:
-        """Keep the node's fault until it has had an effect, within a limit, and record its end."""
+        """Wait, for a limited time, until the node's fault has had an effect, and then record the fault's end."""
         self.tolerated_s.pop(node, None)
         for life, was_felt in self._active.pop(node, ()):
             await life.probe(was_felt, hold_s=HOLD_S)
@@ -176,7 +182,11 @@ class Injector:
         return kill
 
     async def _set_links(self) -> None:
-        """Add the new cuts before the old shapes go, and the new shapes before the old cuts, so that no link opens."""
+        """Apply the current faults to the links.
+
+        New cuts are added before old link settings (*shapes*) are removed, and new settings before old cuts are
+        removed. So a link that must stay broken never works in between.
+        """
         links = self._world.links
         names = sorted(self.joiners.union(self._view.nodes))
         cuts, shapes = self.faults.links(names, can_drop=self._world.hooks is not None)
@@ -190,7 +200,11 @@ class Injector:
             await links.cut(LINKS_OWNER, cuts)
 
     async def _set_disks_and_clocks(self) -> None:
-        """For power losses, writes stay in a node's memory until they are flushed, so that a kill loses the others."""
+        """Apply the current faults to the nodes' disks and clocks.
+
+        To simulate power losses, a node keeps its writes in memory until they are flushed, so that a kill loses the
+        unflushed ones.
+        """
         volatile = {"volatile": True, "torn": self._tearing is not None} if self._loses_power else {}
         for node in self._view.nodes:
             if node not in self._view.dead:
@@ -199,7 +213,11 @@ class Injector:
 
 
 def _share_of(kill: Injection, life: LifeCycle) -> Evidence:
-    """Give a fault the tears at its own nodes, and return its evidence. One kill serves several faults."""
+    """Attribute a part of ``kill`` to one fault, since a single kill serves several faults.
+
+    The fault's record ``life`` gets the torn writes at its own nodes. Return a function that checks whether the kill
+    hit any of these nodes.
+    """
     own = set(life.injection.nodes)
     life.injection = replace(life.injection, torn=tuple(node for node in kill.torn if node in own))
 

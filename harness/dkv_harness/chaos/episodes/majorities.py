@@ -1,8 +1,9 @@
-"""Says which nodes Raft must be able to serve with, and chooses such a majority. No I/O.
+"""Determines which sets of nodes Raft must be able to serve with, and chooses such a majority. No I/O.
 
-While the voters change, nodes have different lists of them, and any list that may still win an election counts. A list
-cannot win if its node's log ends before an entry that another node of the majority knows to be committed. So a node
-that has missed a join forms a majority with the new member, although its own list does not have that member.
+During a membership change, nodes have different lists of voters, and any list that may still win an election counts. A
+node's list cannot win if that node's log ends before an entry that another node of the majority knows to be committed.
+So a node that has missed a join can form a majority with the new member, although its own list does not have that
+member.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def has_majority_of(voters: Collection[str], nodes: Collection[str]) -> bool:
 
 
 def sure_voters(nodes: Collection[str], statuses: Statuses) -> list[str]:
-    """Return those of a majority's nodes that vote in group 1, whichever list wins."""
+    """Return those of ``nodes`` that are voters of group 1 in every list of voters that may still win an election."""
     lists = _current_lists(_replicas(nodes, statuses, HOME))
     return [node for node in nodes if all(node in voters for voters in lists)]
 
@@ -46,9 +47,9 @@ def bare_majorities(nodes: Sequence[str], statuses: Statuses) -> list[tuple[str,
 def choose(
     majorities: Sequence[tuple[str, ...]], statuses: Statuses, wanted: Collection[str], choice: float
 ) -> tuple[str, ...]:
-    """Select one of the majorities that have the most ``wanted`` nodes, by a number from 0 to 1.
+    """Select one of the majorities that have the most ``wanted`` nodes, using ``choice``, a number from 0 to 1.
 
-    Those whose nodes disagree get more of that range, since they have the most to repair.
+    Majorities whose nodes disagree are more likely to be selected, since they have the most to repair.
     """
     most = max(len(set(wanted).intersection(majority)) for majority in majorities)
     best = [majority for majority in majorities if len(set(wanted).intersection(majority)) == most]

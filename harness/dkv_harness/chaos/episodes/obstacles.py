@@ -1,4 +1,4 @@
-"""``Obstruction`` puts a step's obstacle in the way of its activity, and tells when the activity has run into it."""
+"""``Obstruction`` injects the fault (*obstacle*) that interrupts a step's Raft activity, and detects when it hits."""
 
 from __future__ import annotations
 
@@ -23,14 +23,20 @@ from dkv_harness.interfaces import Link, MessageKind, Shape
 SLOW_DISK = {"fsync_delay_s": HANGS["fsync_delay_s"]}
 DUPLICATED = Shape(duplicate=0.7, reorder=0.3)
 DELAY_SHARE = 0.7
-"""A round trip over slow links takes this share of the election timeout, so that they alone start no election."""
+"""The round-trip time of slowed links, as a fraction of the election timeout. The delay alone starts no election."""
 PARTLY_DROPPED = Shape(loss=0.3)
-"""For the messages of a snapshot's transfer, which would not even begin if the first were always dropped."""
+"""The link setting that drops only some of the messages of a snapshot transfer.
+
+If all were dropped, the transfer would not even begin.
+"""
 TRANSFER = (MessageKind.SNAPSHOT_PULL, MessageKind.SNAPSHOT_CHUNK)
 
 
 class Obstruction:
-    """The obstacle of one step. ``subject`` is the node that the activity is about, which may be yet to start."""
+    """The fault that interrupts one step's Raft activity.
+
+    ``subject`` is the node that the activity concerns, which may not have been started yet.
+    """
 
     def __init__(self, context: Context, step: Step, leader: str, subject: str, election_s: float) -> None:
         assert step.obstacle is not None, f"step {step.number} has no obstacle"
@@ -45,11 +51,17 @@ class Obstruction:
         self._victim = subject if is_at_subject and can_be_hit else leader
         self._hits_before = 0
         self._life: LifeCycle | None = None
-        """None for ``Obstacle.CUT``, which is only the cut that ends every interruption. The injector records that."""
+        """The record of this fault, or None for ``Obstacle.CUT``.
+
+        That obstacle consists only of the cut of all links that ends every interruption, which the injector records.
+        """
 
     @property
     def can_hit(self) -> bool:
-        """Whether the obstacle acts at one moment, which can be seen. The others act all the time."""
+        """Whether this fault strikes at one observable moment: a dropped or held message, or a crash.
+
+        The other kinds, such as delays, act continuously.
+        """
         return self._obstacle in (Obstacle.DROP, Obstacle.HOLD, Obstacle.CRASH)
 
     @property
@@ -84,7 +96,10 @@ class Obstruction:
             await self._set_crash_point({self._step.at: 1})
 
     async def has_hit(self) -> bool:
-        """A hit is remembered, since a node that has crashed may be started again before the obstacle ends."""
+        """Return whether this fault has dropped or held a message, or crashed its node.
+
+        A hit is remembered, since a node that has crashed may be started again before the fault ends.
+        """
         return self._life is not None and self.can_hit and await self._life.look(self._evidence)
 
     async def _shows_hit(self) -> bool:
@@ -93,9 +108,10 @@ class Obstruction:
         return await self._hits(self._context.injector.faults) > self._hits_before
 
     async def end(self) -> bool:
-        """Take the obstacle away, except for messages that are held back, and return whether it has had an effect.
+        """Remove this fault, and return whether it has had an effect.
 
-        All links are broken by now, so only the cut itself can still have one. A node that has crashed stays down.
+        Messages that are held back stay held, and a node that has crashed stays down. All links are cut by now, so only
+        that cut can still have a further effect.
         """
         context = self._context
         fired = self._life is not None and await self._life.probe(self._evidence, hold_s=0.0)

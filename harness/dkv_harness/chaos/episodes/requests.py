@@ -20,9 +20,10 @@ BURST_GAP_S = 0.003
 
 
 class Requests:
-    """Each episode has keys of its own, so that the checker never has many unknown outcomes on one key.
+    """Sends the episodes' own reads and writes to single nodes, and records them in the history.
 
-    Invariant: a request is never cancelled by its caller, so that its outcome reaches the history.
+    Each episode has keys of its own, so that the checker never has many unknown outcomes on one key. Invariant: a
+    request is never cancelled by its caller, so that its outcome reaches the history.
     """
 
     def __init__(self, experiment: Experiment, tasks: asyncio.TaskGroup) -> None:
@@ -35,7 +36,9 @@ class Requests:
 
     @property
     def keys(self) -> tuple[str, str]:
-        """The key that each majority writes, and the key of the bursts."""
+        """The current episode's two keys: the one that each step's majority writes, and the one for bursts of
+        requests.
+        """
         return f"e{self.episode}", f"e{self.episode}-burst"
 
     async def read(self, node: str, key: str, timeout_s: float) -> bool:
@@ -45,15 +48,15 @@ class Requests:
         return await asyncio.shield(self._start(node, self._write(key), timeout_s))
 
     def start_read(self, node: str) -> None:
-        """Ask a node for what the last majority has written, without waiting for the answer."""
+        """Start a read, at ``node``, of the key that the last majority wrote. Do not wait for the answer."""
         self._start(node, self._read(self.keys[0]), 2 * TIMEOUT_S, is_retried=False)
 
     def start_burst(self, leader: str, readers: Sequence[str], count: int) -> None:
-        """Send so many writes to the leader, and as many reads to the ``readers`` in turn. None is retried."""
+        """Start ``count`` writes at the leader, and as many reads spread over the ``readers``. None is retried."""
         self._tasks.create_task(self._burst(leader, readers, count))
 
     async def fill(self, leader: str, count: int) -> bool:
-        """Make the log longer by so many entries. Return whether they were all written."""
+        """Lengthen the log by writing ``count`` entries at the leader. Return whether they were all written."""
         client = self._experiment.target.client_at(leader, TIMEOUT_S)
         key = f"e{self.episode}-fill"
         writes = [self._write(key) for _ in range(count)]

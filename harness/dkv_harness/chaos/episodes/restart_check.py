@@ -1,6 +1,6 @@
 """Checks that a restart does not undo the truncation of a log.
 
-A log is seldom truncated, and soon grows again, so restarts at random would hardly ever meet that state.
+A log is seldom truncated, and soon grows again, so random restarts would hardly ever occur in that state.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from dkv_harness.faults.plan.steps import NodeFault
 from dkv_harness.survey.status import NodeStatus
 
 POLLS_MAX = 300
-"""How often a node is polled until it has started, which is at least ten seconds."""
+"""The maximum number of polls while waiting for a node to start. They take at least ten seconds."""
 NO_STATUS = "a node with a truncated log did not report its status around its restart"
 
 
 def truncated_follower(view: View) -> str | None:
-    """Return a follower whose log was truncated and has not grown as long again, if there is one."""
+    """Return a follower whose log was truncated and is still shorter than before, or None if there is none."""
     ends, view.former_ends = view.former_ends, {}
     followers = [node for node in ends if node in view.fresh and view.fresh[node].role == "follower"]
     return next((node for node in followers if view.fresh[node].last_index < ends[node]), None)

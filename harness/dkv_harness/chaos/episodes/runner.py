@@ -44,12 +44,15 @@ LAST_STEP = "last_step"
 ELECTION_S = 1.0
 """The election timeout that is assumed for a store that does not report its own."""
 ONSET_S = 0.2
-"""How long a fault that begins gradually is given: time for a slow flush, or for some messages to be held back."""
+"""The duration of the first phase of a gradual fault: enough for a slow flush, or to hold back some messages."""
 SLOWING_DISK = {"fsync_delay_s": 0.11}
-"""A disk before it hangs. One flush above 0.1 s makes it slow for dkv, and one of 0.15 s could start an election."""
+"""The setting that slows a disk down before it hangs.
+
+dkv considers a disk slow after one flush of more than 0.1 s, and a flush of 0.15 s could start an election.
+"""
 TRICKLE = Shape(rate_bytes_s=4000)
 TRICKLE_READS = 5
-"""Late messages arrive one by one, with reads in between."""
+"""The number of reads sent to a node while the messages that were held back from it arrive one by one."""
 NO_CHOICE = "the nodes that can be started are no majority"
 
 
@@ -103,7 +106,7 @@ class EpisodeRunner(SideClient):
         return not self._episodes.is_timed or self._experiment.clock() < self._experiment.plan.duration_s
 
     async def _run_episode(self, steps: Sequence[Step]) -> bool:
-        """Return whether the cluster is ready for the next one."""
+        """Run one episode's steps, and heal the cluster. Return whether the cluster is ready for the next episode."""
         self._majority = self._view.nodes
         for step in steps:
             self._story.begin(step)
@@ -162,7 +165,10 @@ class EpisodeRunner(SideClient):
         await self._check_service(healthy)
 
     def _choose_majority(self, step: Step, first: Sequence[str], wanted: Sequence[str]) -> Sequence[str] | None:
-        """The nodes are ordered by their roles, so that the same choice has the same effect in a replay."""
+        """Choose the minimal majority that must serve in this step, or return None if there is none.
+
+        The candidates are ordered by their roles, so that the same ``step.choice`` has the same effect in a replay.
+        """
         nodes = [node for node in dict.fromkeys([*first, *self._view.nodes]) if node in self._view.known]
         possible = majorities.bare_majorities(nodes, self._view.known)
         if step.keeps_leader is not None:
@@ -202,9 +208,11 @@ class EpisodeRunner(SideClient):
         return majority if step.restart is Restart.ALL else ()
 
     async def _begin_gradually(self, begun: Mapping[str, NodeFault], step: Step) -> dict[Link, Shape]:
-        """Slow a disk down before it hangs, and hold back what is on its way to a late node. Return those links.
+        """Start the mild phase of gradual faults, and return the links whose messages are held back.
 
-        A dkv node flushes a slow disk in a thread, and so stays responsive. A sudden hang would act like a pause.
+        A disk is slowed down before it hangs, and the messages to a node with the fault ``LATE`` are held back. A dkv
+        node flushes a slow disk in a thread, and so stays responsive. A sudden hang would act like a pause of the whole
+        node.
         """
         nodes = self._view.nodes
         late = [node for node in begun if begun[node] is NodeFault.LATE]
@@ -238,7 +246,10 @@ class EpisodeRunner(SideClient):
                 self._injector.tolerated_s.setdefault(node, self._experiment.clock())
 
     async def _read_at_faulty_nodes(self) -> None:
-        """A node that still believes that it leads must not answer with an old value, also as a pause ends."""
+        """Send reads to the faulty nodes, to check that none of them returns a stale value.
+
+        A node that still believes that it is the leader might do so, also at the moment when its pause ends.
+        """
         faults = self._injector.faults
         for node in faults.nodes.keys() - self._view.dead:
             self._requests.start_read(node)
@@ -294,9 +305,9 @@ class EpisodeRunner(SideClient):
         return tuple(f"{node} {fault}" for node, fault in self._injector.faults.nodes.items())
 
     def statistics(self, made: Sequence[Check]) -> dict[str, Any]:
-        """Add the violations among the run's checks to the story. Call it once.
+        """Return the number of the last step, and the episodes' report from the episode of the first violation on.
 
-        Return the number of the last step, and the story from the first violation's episode on.
+        This first adds the violations among the checks ``made`` to the report, so call it only once.
         """
         first_s = self._experiment.clock()
         for check in made:
@@ -323,7 +334,10 @@ class EpisodeRunner(SideClient):
 
 
 def _held(name: str, what: str, count: int, otherwise: Validity) -> Check:
-    """Return a check that has held ``count`` times. If it was never made, it is undecided or does not apply."""
+    """Return the result of a check that passed ``count`` times.
+
+    If ``count`` is 0, the check is reported as undecided or as not applicable, depending on ``otherwise``.
+    """
     if count:
         return Check(name=name, validity=Validity.VALID, detail={what: count})
     why = f"no {what} were checked"

@@ -1,7 +1,7 @@
-"""Checks that a majority serves while the other nodes keep their faults.
+"""Checks that a majority serves requests while the other nodes keep their faults.
 
-Time counts towards the bound only while all nodes of the majority answer status requests. So an overloaded machine
-causes no violation: the check is then skipped, and counted as that.
+Time counts towards the time limit only while all nodes of the majority answer status requests. So an overloaded machine
+causes no violation. The check is then skipped, and counted as skipped.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from dkv_harness.systems import registry
 TIMEOUTS_S = (0.25, 5.0)
 """The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""
 COUNTED_S_MAX = 1.5
-"""The most that one poll counts towards the bound. A node that hangs delays a poll by a second."""
+"""The maximum time that one poll counts towards the majority's time limit. A hung node delays a poll by a second."""
 LEADER_POLLS = 30
-"""About a second, or some elections."""
+"""How many times to poll for a leader before sending a request anyway: about a second, or several elections."""
 NO_MAJORITY = "the voters changed, so that the chosen nodes were no majority"
 UNRESPONSIVE = "the majority did not answer status requests for long enough"
 
 
 class Service:
-    """One check of the nodes in ``majority``."""
+    """One check that the nodes in ``majority`` serve reads and a write within the time limit."""
 
     def __init__(self, context: Context, majority: Sequence[str]) -> None:
         self._context = context
         self._view = context.view
         self._majority = majority
         self._awaited: dict[str, str] = {}
-        """What each node is being asked for."""
+        """For each node that the check waits for, the kind of request: "read" or "write"."""
 
     async def check(self) -> bool:
         """Return True once the majority has served, and False if the check was skipped. Raises Violation."""
@@ -80,7 +80,7 @@ class Service:
         return ""
 
     def _nodes(self) -> list[str]:
-        """A node of the majority may leave meanwhile."""
+        """Return the nodes of the majority that are still in the cluster. A node may leave during the check."""
         return [node for node in self._majority if node in self._view.nodes]
 
     def _voters(self) -> list[str]:
@@ -88,7 +88,11 @@ class Service:
         return majorities.sure_voters(known, self._view.known)
 
     async def _serve(self) -> None:
-        """Reads come first, because a write may free a cluster that is stuck, and would hide a lost one."""
+        """Send reads and then a write to the majority, retrying each until it succeeds.
+
+        The reads come first, because a write may unblock a cluster that is stuck, and would hide the loss of an earlier
+        write.
+        """
         requests = self._context.requests
         key, burst_key = requests.keys
         await self._at_any("read", lambda node, timeout_s: requests.read(node, burst_key, timeout_s))
@@ -100,7 +104,11 @@ class Service:
             await self._at_voter(voter, key)
 
     async def _at_any(self, what: str, request: Callable[[str, float], Awaitable[bool]]) -> None:
-        """Ask the majority's leader. While it has none, ask its nodes in turn: a faulty node may still lead well."""
+        """Retry a request until a node of the majority serves it.
+
+        It goes to the leader if that is in the majority. Otherwise it goes to the majority's nodes in turn, because a
+        faulty node outside the majority may still be a working leader.
+        """
         for attempt, timeout_s in enumerate(_timeouts_s()):
             nodes = self._voters() or self._majority
             node = await self._soon_leader() or nodes[attempt % len(nodes)]
@@ -134,7 +142,11 @@ class Service:
         )
 
     def _check_voters(self, began_s: float) -> None:
-        """A node with wrong voters serves well until it counts a majority, and would mislead the choice of the next."""
+        """Raise Violation if the nodes' lists of voters are inconsistent.
+
+        A node with a wrong list serves normally until it has to count a majority. It would also mislead the choice of
+        the next step's majority.
+        """
         experiment = self._context.experiment
         for check in equal_voters([*experiment.world.survey.samples.values()], experiment.observer.onsets):
             if check.validity is Validity.INVALID:

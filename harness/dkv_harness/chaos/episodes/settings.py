@@ -8,14 +8,20 @@ from collections.abc import Mapping
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 
 ELECTION_S = 0.15
-"""The shortest election timeout, a quarter of the default. Most steps wait for an election."""
+"""The minimum election timeout in runs with episodes.
+
+It is a quarter of the default, because most steps wait for an election.
+"""
 ELECTION_DELAYS = 10
-"""With added delays, the election timeout is so many times a round trip and a flush."""
+"""If the run adds network or disk delays, the election timeout is this multiple of a round trip plus a flush."""
 DEFAULT_ELECTION_S = 0.6
 CHECKPOINT_ENTRIES = 40
-"""Some dozen writes lead to a checkpoint and a snapshot, but a step without them seldom does."""
+"""The number of log entries between checkpoints in runs with episodes.
+
+A few dozen extra writes then cause a checkpoint and a snapshot, but a step without such writes seldom does.
+"""
 SNAPSHOT_CHUNK_BYTES = 1024
-"""So that even a small snapshot has several chunks."""
+"""The size of a snapshot's chunks in runs with episodes. It is so small that even a small snapshot has several."""
 SIZES_BYTES = {
     "append_bytes": (1, 256),
     "window_bytes": (256, 1024),
@@ -24,9 +30,15 @@ SIZES_BYTES = {
     "keep_bytes": (4096, 32 * 1024),
     "catch_up_bytes": (4096, 64 * 1024),
 }
-"""The choices for the small limits. An entry has about 100 bytes, and a commit takes 8 KiB of the journal."""
+"""The values from which ``small_limits`` draws each of the nodes' size limits.
+
+For scale, a log entry has about 100 bytes, and a commit takes 8 KiB of the journal.
+"""
 LOAD_FACTOR = 16
-"""With clients of a workload the sizes are so many times as large, or a follower could never catch up with them."""
+"""The factor by which the size limits are raised if a workload's clients run too.
+
+With the smallest limits, a follower could never catch up with these clients' writes.
+"""
 SNAPSHOT_IDLE_ELECTIONS = (4, 20)
 """The choices for how long an unused snapshot is kept, in election timeouts."""
 SCRUB_INTERVALS_S = (1, 3)
@@ -55,10 +67,11 @@ def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
 def small_limits(
     seed: int, cluster: ClusterSpec, given: Mapping[str, int | str], *, has_load: bool
 ) -> dict[str, int | str]:
-    """Draw limits with which a few writes take the paths of a large store: full windows, new segments, scrubs.
+    """Draw small size limits, so that a few writes exercise the code paths of a large store.
 
-    The settings in ``given`` are the user's, and are left out. A node refuses a window that is smaller than an append,
-    so if only one of the two is given, the other is fitted to it.
+    These paths include full flow-control windows, new segments and scrubs. The settings in ``given`` are the user's,
+    and are left out of the result. A node refuses a window that is smaller than an append, so if only one of the two is
+    given, the other is adjusted to it.
     """
     rng = random.Random(f"dkv-episodes {seed} limits")
     factor = LOAD_FACTOR if has_load else 1

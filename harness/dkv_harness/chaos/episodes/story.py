@@ -1,4 +1,4 @@
-"""``Story`` tells what the episodes did, in the words of the reports, and counts it for the summary. No I/O."""
+"""``Story`` is the text log of what the episodes did, for the reports. It also keeps counts for the summary. No I/O."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ ACTIONS = {
     NodeFault.FULL_DISK: "filled the disk of {}",
     NodeFault.FAILING_DISK: "made the disk of {} fail",
 }
-"""What the testbed did to a node, so that a reader does not take it for a failure of the store."""
+"""The report's phrase for each fault that the testbed injects into a node.
+
+The phrases describe the testbed's action, so that a reader does not mistake it for a failure of the store.
+"""
 
 
 class States:
@@ -114,7 +117,7 @@ class Story:
         self._add(states.rows())
 
     def note_violation(self, time_s: float, sentence: str, states: States) -> None:
-        """Put a violation at its time, which may be long past."""
+        """Insert a violation into the report at the time ``time_s``, which may be long past."""
         entry = _Entry(time_s, [_line(time_s, "", f"VIOLATION: {sentence}"), *states.rows()], is_violation=True)
         insort(self._entries, entry, key=lambda each: each.time_s)
 
@@ -122,7 +125,10 @@ class Story:
         return "".join(f"{line}\n" for entry in self._entries for line in entry.lines)
 
     def lines_since(self, time_s: float) -> list[str]:
-        """Return the episode that ran at this time and the later ones, as far as they fit, and every violation."""
+        """Return the report's lines from the episode that ran at ``time_s`` on, up to LINES_MAX.
+
+        Every violation is included, even outside these limits.
+        """
         first_s = max((began_s for began_s in self._episodes_s if began_s <= time_s), default=0.0)
         lines: list[str] = []
         for entry in self._entries:
@@ -145,6 +151,6 @@ def names(nodes: Collection[str]) -> str:
 
 
 def actions(faults: Mapping[str, NodeFault], begun: Collection[str]) -> list[str]:
-    """Say which of these faults the testbed has just ``begun``, and which go on."""
+    """Return a phrase for each fault: as just injected if its node is in ``begun``, and otherwise as continuing."""
     new = [ACTIONS[faults[node]].format(node) for node in begun]
     return new + [f"{node} {fault}, as before" for node, fault in faults.items() if node not in begun]

@@ -1,4 +1,7 @@
-"""``View`` is what the episodes know of the nodes. It polls through the run's observer, which records and checks."""
+"""``View`` holds the nodes' latest statuses for the episodes.
+
+It polls through the run's observer, which also records and checks each status.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import State
 
 POLL_S = 0.03
-"""The pause between two polls. It is about as long as a stage of an activity."""
+"""The pause between two polls of the nodes. It is about as long as one stage of a Raft activity such as an election."""
 
 
 class View:
@@ -61,7 +64,10 @@ class View:
         return max(leaders, key=lambda node: self.fresh[node].term, default=None)
 
     def _completed(self, status: NodeStatus) -> NodeStatus:
-        """Another store reports neither its voters nor the end of its log, and its voters never change."""
+        """Return ``status`` with the voters and the last log index filled in, if the system is not dkv.
+
+        Other stores report neither of the two, and their voters never change.
+        """
         if not self._experiment.world.survey.is_adapted:
             return status
         return msgspec.structs.replace(status, voters=tuple(self.nodes), last_index=status.commit_index)

@@ -62,7 +62,7 @@ async def restore(scenario: Scenario) -> None:
 
 
 async def recover(scenario: Scenario) -> None:
-    """Keep only the fewest followers that together hold every Raft group, and recover a cluster from them.
+    """Lose all nodes except the fewest followers that together hold every Raft group, and recover a cluster from them.
 
     The new cluster must have every write that was acknowledged before the survivors answered a linearizable read.
     """
@@ -95,9 +95,10 @@ async def recover(scenario: Scenario) -> None:
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
-    """Check that ``copy``, the restored or recovered data, is a state that the old cluster had while it was made.
+    """Check that the restored or recovered data ``copy`` is a state that the old cluster had while the copy was taken.
 
-    With a shard ``table``, each group is judged alone, because a survivor may lag further in one group than in another.
+    With a shard ``table``, each group is judged separately, because a survivor may lag further in one group than in
+    another.
     """
     slots = table.slots if table else (HOME,) * SLOTS
     checks = [
@@ -127,7 +128,7 @@ def _holders(table: Table) -> dict[str, Collection[str]]:
 
 @dataclass
 class ProbeClient:
-    """A client that knows the addresses of both clusters, and whose operations are not recorded.
+    """A client that knows the addresses of both the old and the new cluster, and whose operations are not recorded.
 
     ``served_by`` has "old" or "new" for each cluster that has answered it.
     """
@@ -144,7 +145,9 @@ class ProbeClient:
                 self.served_by.add("old" if self.client.node in old else "new")
 
     async def settle(self, scenario: Scenario, old: Collection[str]) -> None:
-        """Repeat ``visit`` until a cluster answers. A client that has used neither cluster would prove nothing."""
+        """Retry ``visit`` until the old or the new cluster answers. A client that has used neither would
+        prove nothing.
+        """
         async for _ in scenario.polls():
             await self.visit(old)
             if self.served_by:
@@ -207,11 +210,11 @@ async def _grow_and_compare(
 async def _bring_back_lost(
     scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
 ) -> None:
-    """Bring the lost nodes back, and check that the two clusters never mix.
+    """Bring the lost nodes back, and check that the old and the new cluster never mix.
 
     For a while only the old cluster runs, and later only the new one, so that every client has a chance to switch to
-    the wrong one. A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside
-    the old one.
+    the wrong one. ``replaces`` is true for a recovered cluster, in which case the old nodes must stop. A cluster that
+    was restored from a backup may run beside the old one.
     """
     system = scenario.system
     first_event = len(scenario.events)
@@ -253,7 +256,7 @@ async def _bring_back_lost(
 
 
 def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:
-    """Describe each case in which the statuses show a lost node and a new one in the same cluster."""
+    """Return a message for each case in which a lost node of the old cluster reports the same cluster as a new node."""
     found = []
     for name, status in statuses.items():
         if name in lost or not status.cluster:

@@ -45,7 +45,10 @@ Script = Callable[["Scenario"], Awaitable[None]]
 
 
 class Scenario:
-    """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` tells the user of each step."""
+    """The context in which a scenario's script runs.
+
+    The script acts on ``system`` and adds its results to ``checks``. ``say`` reports each step to the user.
+    """
 
     def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
         self._experiment = experiment
@@ -73,7 +76,7 @@ class Scenario:
 
     @contextmanager
     def step(self, kind: str, nodes: Sequence[str], sentence: str) -> Iterator[None]:
-        """Announce the block as a step, and record it so that the report draws it like a fault.
+        """Announce the ``with`` block as a step, and record it so that the report draws it like a fault.
 
         A HarnessError inside the block counts as a failure of dkv.
         """
@@ -88,7 +91,9 @@ class Scenario:
         self._record(kind, nodes, Phase.HEAL)
 
     def expect(self, name: str, wrong: Sequence[str], **detail: Any) -> None:
-        """Add a check called ``name``, which is valid unless ``wrong`` has any sentences that describe problems."""
+        """Add a check called ``name``. ``wrong`` has a message for each problem, and the check passes if it
+        is empty.
+        """
         validity = Validity.INVALID if wrong else Validity.VALID
         self.checks.append(Check(name=name, validity=validity, sentence="; ".join(wrong[:SHOWN_MAX]), detail=detail))
 

@@ -18,7 +18,7 @@ from dkv_harness.survey.status import NodeStatus
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 CLIENT_S = 5.0
-"""The default timeout of dkv's client, because a user with the default settings must see no error."""
+"""The clients' timeout. It equals the default of dkv's client, because a user with defaults must see no error."""
 RAISED_S = 20.0
 """The timeout for the leader to raise the feature level. It does so within a second of learning the new versions."""
 

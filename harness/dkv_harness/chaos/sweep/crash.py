@@ -3,15 +3,15 @@
 A *crash point* is a named place in dkv's code. A node that is *armed* kills itself when it gets there. With three nodes
 a crash goes like this:
 
-  1. One node is cut off, so that every acknowledgement needs both of the others.
-  2. One of those two, the victim, dies at its crash point.
-  3. The survivor, which has all writes, is cut off. The first node, which has none of them, is reconnected.
-  4. The victim is restarted. Only now can a leader be elected, and any write that the victim lost is gone.
+1. One node is cut off, so that every acknowledgement needs both of the others.
+2. One of those two, the victim, dies at its crash point.
+3. The survivor, which has all writes, is cut off. The first node, which has none of them, is reconnected.
+4. The victim is restarted. Only now can a leader be elected, and any write that the victim lost is gone.
 
 With more nodes, steps 1 and 3 each cut off the largest minority.
 
-For the crash points of installing a snapshot, the victim is a follower that is cut off until the leader's log no longer
-reaches back far enough. It dies when it is reconnected.
+For the crash points of installing a snapshot, the victim is a follower. It is cut off until the leader has trimmed the
+entries that it needs, and it dies when it is reconnected.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from dkv_harness.history.records import NodeSample
 from dkv_harness.workloads.node_reads import NodeReads
 
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
-"""The nodes' settings: a checkpoint about every second, and a log that reaches back no further than that."""
+"""The nodes' settings in a sweep: a checkpoint about every second, and a log that keeps about a second of entries."""
 AWAY_ENTRIES = (240, 480, 960)
-"""The number of log entries for which a follower is cut off so that it needs a snapshot, in successive attempts.
+"""For how many log entries a follower is cut off so that it needs a snapshot, in successive attempts.
 
-The first is usually enough, but not while a busy disk holds up checkpoints.
+The first number is usually enough, but not while a busy disk delays checkpoints.
 """
 AT_STAKE = 5
-"""How many writes must be acknowledged without the cut-off nodes before the victim is armed."""
+"""How many writes must be acknowledged without the cut-off nodes before the victim's crash point is enabled."""
 HEALTHY_S = 20.0
 STAKE_S = 5.0
 AWAY_S = 15.0
@@ -56,7 +56,7 @@ LINKS = 1
 
 @dataclass(frozen=True)
 class Roles:
-    """The part that each node has in a crash."""
+    """The role of each node in one injected crash."""
 
     victim: str
     ahead: tuple[str, ...]
@@ -86,7 +86,7 @@ class CrashInjector:
     poll: Callable[[], Awaitable[Sequence[NodeSample]]]
     elect: Callable[[str, str], Awaitable[None]]
     current: Finding | None = None
-    """The finding of the crash that is under way, as far as it is known, or else that of the last crash."""
+    """The outcome so far of the crash that is in progress, or else the outcome of the last crash."""
 
     async def inject(self, number: int, crash: Crash) -> Finding:
         """Crash one node of a healthy cluster, restart it, and restore all links."""
@@ -117,7 +117,8 @@ class CrashInjector:
         return await self._until(healthy, HEALTHY_S)
 
     async def _prepare(self, crash: Crash, roles: Roles) -> None:
-        """Set up the victim's disk, cut off the idle nodes, and wait for some writes that the idle nodes do not get.
+        """Set up the victim's disk, cut off the nodes in ``roles.idle``, and wait for some writes that these nodes
+        miss.
 
         For a crash while installing a snapshot, no node is cut off here, because no write then depends on the victim.
         """
@@ -152,7 +153,9 @@ class CrashInjector:
         return False
 
     async def _disarm(self, crash: Crash, victim: str) -> str:
-        """Disarm a victim that did not die in time, and return a sentence that says what happened."""
+        """Disable the crash point of a victim that did not die in time, and return a message that says what
+        happened.
+        """
         hits: dict[str, int] = {}
 
         async def disarm(name: str) -> None:
@@ -166,7 +169,9 @@ class CrashInjector:
         return f"{victim} did not reach the point in time; its process has passed it {passed} times in all"
 
     async def _restart(self, current: Finding, roles: Roles) -> Finding:
-        """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
+        """Cut off the nodes that have all writes, restart the victim, and wait until it has served a read of
+        every key.
+        """
         clock = self.reads.recorder.clock
         nodes = self.world.survey.names
         # Isolate the nodes that are ahead first, or the returning idle nodes would get the writes from them.

@@ -19,7 +19,10 @@ from dkv_harness.faults.kinds.power import INSTALL, POINTS
 from dkv_harness.history.records import Check, Validity
 
 KEYS = 4
-"""The number of keys that belong to each crash. So a key's history is short, and its name identifies the crash."""
+"""The number of keys that the clients use around each crash.
+
+Each crash has its own keys, so a key's history is short, and its name identifies the crash.
+"""
 FSYNC = "fsync"
 LEADER = "leader"
 FOLLOWER = "follower"
@@ -59,9 +62,9 @@ def crash_of(key: str) -> int | None:
 def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Sequence[str]) -> list[Crash]:
     """Return the crashes of a sweep, in order.
 
-    Each point is combined with every role and every ``how``, except that only followers install snapshots. Then come
-    the fsyncs 1 to ``fsyncs``, each once. These cycle through the roles and hows, and through TORN as well if POWER is
-    among the hows.
+    Each point is combined with every role and every way to crash in ``hows``, except that only followers install
+    snapshots. Then come crashes at the fsyncs 1 to ``fsyncs``, each once. These cycle through the roles and the ways to
+    crash, and through TORN as well if POWER is in ``hows``.
     """
     ways = [(role, how) for how in hows for role in roles]
     named = [
@@ -147,7 +150,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def validity(self) -> Validity:
-        """The verdict on whether the node came back. The history is judged separately."""
+        """The verdict on whether the node served again after its restart. The history is judged separately."""
         return VALIDITY.get(self.end, Validity.UNKNOWN)
 
 
@@ -171,7 +174,10 @@ def _sentences(findings: Sequence[Finding]) -> list[str]:
 
 
 def culprit(check: Check, findings: Sequence[Finding]) -> Finding | None:
-    """Return the crash to which a violation belongs: by its key, else by its time, else the last crash."""
+    """Return the crash that caused a violation, or None if there were no crashes.
+
+    It is identified by the violation's key, or else by its time. If neither helps, the last crash is returned.
+    """
     number = crash_of(check.key) if check.key else None
     by_key = [finding for finding in findings if finding.number == number]
     by_time = [finding for finding in findings if check.time_s is not None and finding.began_s <= check.time_s]

@@ -28,13 +28,14 @@ PAUSE_S = 0.012
 The clients make a few hundred operations per second, which leaves a core for starting nodes.
 """
 TIMEOUTS_S = (0.4, 1.0, 2.0)
-"""The clients' timeouts. Some clients give up long before an election is over, and some wait it out."""
+"""The clients' timeouts. Some clients give up long before an election is over, and some wait until it ends."""
 
 
 class Sweep:
-    """Runs the crashes in turn.
+    """Runs a sweep's crashes one after the other.
 
-    ``elect(leader, target)`` asks a leader to hand over. ``tell`` is called with the finding of each crash.
+    ``elect(leader, target)`` asks a leader to transfer its leadership. ``tell`` is called with the outcome of each
+    crash.
     """
 
     def __init__(
@@ -84,7 +85,7 @@ class Sweep:
         return rng.choice(findings.keys_of(current.number if current else 0))
 
     def _note(self, finding: Finding) -> None:
-        """Keep a finding, record it so that the report draws it like a fault, and tell the user."""
+        """Store a crash's outcome, record it so that the report draws it like a fault, and show it to the user."""
         self.findings.append(finding)
         for phase, fired in ((Phase.INJECT, None), (Phase.PROBE, finding.died_s is not None), (Phase.HEAL, None)):
             record = FaultRecord(

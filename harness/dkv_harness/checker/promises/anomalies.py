@@ -30,9 +30,15 @@ RW = "rw"
 PROCESS = "process"
 REALTIME = "realtime"
 CORE_MAX = 40
-"""The most transactions in a core that is searched for a cycle. Comparing all their pairs takes a second or two."""
+"""The maximum size of a *core* (transactions that violate the model by themselves) that is searched for a cycle.
+
+Comparing all pairs of this many transactions takes a second or two.
+"""
 CORES_MAX = 20
-"""How many cores are compared to find the shortest cycle. Each costs about as much as the verdict did."""
+"""How many *cores* (small sets of transactions with a violation) are compared to find the shortest cycle.
+
+Finding each costs about as much as the verdict did.
+"""
 ASSUMED = "the history does not tell the order of all writes, but every other order has a cycle too"
 
 
@@ -53,7 +59,7 @@ class Dependency(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Anomaly:
-    """The explanation of a violated promise.
+    """The explanation of why a history violates a consistency model.
 
     ``name`` is the anomaly's name in the literature, or "" if it has none. ``sentence`` calls the transactions of
     ``cycle`` T1, T2 and so on, where the n-th edge starts at Tn.
@@ -75,7 +81,10 @@ class Anomaly:
 
 
 def anomaly_of(footprints: Footprints, promise: Promise, steps_max: int) -> Anomaly:
-    """Explain why the transactions in ``footprints`` violate the promise. The caller must have found that they do."""
+    """Explain why the transactions in ``footprints`` violate the consistency model ``promise``.
+
+    The caller must have found that they do.
+    """
     left = steps_max
     ambiguous = False
 

@@ -31,7 +31,10 @@ NO_SESSIONS = "the history does not tell which operations are of one client"
 
 @dataclass(frozen=True, slots=True)
 class PromiseVerdict:
-    """The result for one promise. A violation has an ``anomaly``, and an unknown result has its reason in ``doubt``."""
+    """The result for one consistency model.
+
+    A violation has an ``anomaly``. An unknown result has its reason in ``doubt``.
+    """
 
     validity: Validity
     anomaly: Anomaly | None = None
@@ -40,22 +43,24 @@ class PromiseVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """The results for all promises, strongest first, and the promise that the user ``asked`` for."""
+    """The results for all consistency models, strongest first. ``asked`` is the model that the user asked for."""
 
     asked: Promise
     standings: dict[Promise, PromiseVerdict]
 
     @property
     def standing(self) -> PromiseVerdict:
-        """The result for the promise that was asked for."""
+        """The result for the consistency model that the user asked for."""
         return self.standings[self.asked]
 
     def is_open(self, promise: Promise) -> bool:
-        """Whether the result for this promise is still unknown."""
+        """Whether the result for this consistency model is still unknown."""
         return self.standings[promise].validity is Validity.UNKNOWN
 
     def note(self, promise: Promise, found: PromiseVerdict) -> None:
-        """Record a result, and what follows from it for the weaker or stronger promises."""
+        """Record the result for one consistency model, and the results that it implies for weaker or stronger
+        models.
+        """
         for other in Promise:
             follows = {Validity.VALID: promise.includes(other), Validity.INVALID: other.includes(promise)}
             if follows.get(found.validity, other is promise):
@@ -94,7 +99,7 @@ def assess(
     *,
     sessions: bool = True,
 ) -> Assessment:
-    """Judge a history by the promise ``asked``, and by the other promises if that one does not hold.
+    """Judge a history by the consistency model ``asked``, and by the other models if that one does not hold.
 
     ``judgement`` is the checker's result on linearizability. If the history's times cannot be trusted, ``time_doubt``
     says why, and ``judgement`` then does not decide linearizability. ``sessions`` is false if the history does not say
@@ -123,7 +128,10 @@ def assess(
 
 
 def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
-    """Check the promise ``asked``, which is weaker than linearizability, on operations not known to be linearizable."""
+    """Check operations against the consistency model ``asked``, which must be weaker than linearizability.
+
+    The operations are not assumed to be linearizable.
+    """
     assert asked is not Promise.LINEARIZABLE, "standing_of is only for promises weaker than linearizability"
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     _judge_weaker(found, model, operations, steps_max, sessions=True)
@@ -133,10 +141,10 @@ def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], s
 def _judge_weaker(
     found: Assessment, model: Model, operations: Sequence[Operation], steps_max: int, sessions: bool
 ) -> Footprints | None:
-    """Record the results for the promises below linearizability in ``found``.
+    """Record in ``found`` the results for the consistency models that are weaker than linearizability.
 
-    Return the history's ``Footprints``, or None if none can be made. The weakest promise is judged first,
-    so that each is reported with the most serious anomaly that violates it.
+    Return the history's read and write sets (``Footprints``), or None if they cannot be derived. The weakest model is
+    judged first, so that each is reported with the most serious anomaly that violates it.
     """
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
     if model.name == BANK.name:

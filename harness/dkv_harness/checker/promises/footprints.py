@@ -70,8 +70,9 @@ class Transaction:
 class Footprints:
     """The transactions of a history, each with its reads and writes.
 
-    ``lists`` has for each key the transactions that appended to it, in the order that reads revealed. Footprints that
-    are not ``exact`` leave out some of what the history says, so they can refute a promise but cannot confirm one.
+    ``lists`` has for each key the transactions that appended to it, in the order that reads revealed. If ``exact`` is
+    false, some of the history's information is left out. The footprints can then prove that a consistency model is
+    violated, but not that it holds.
     """
 
     transactions: Sequence[Transaction]
@@ -79,10 +80,10 @@ class Footprints:
     exact: bool = True
 
     def reads(self, *, ambiguous: bool = True) -> dict[Transaction, list[Read]]:
-        """Return each transaction's reads whose possible sources are all among these transactions.
+        """Return each transaction's reads, but only those for which every possible writer is among these transactions.
 
-        The other reads are left out, so that a subset of a history has no violation that the whole does not have.
-        Without ``ambiguous``, reads with several possible sources are left out too.
+        The other reads are left out, so that a subset of a history has no violation that the whole does not have. If
+        ``ambiguous`` is false, reads with several possible writers are left out too.
         """
         here = {None, *self.transactions}
         return {
@@ -104,7 +105,7 @@ class Footprints:
 
 
 class BadRead(Exception):
-    """Raised for a read that violates every promise, whatever the order of the transactions was."""
+    """Raised for a read that violates every consistency model, whatever the order of the transactions was."""
 
     def __init__(self, name: str, words: str, reader: Operation, *others: Operation) -> None:
         super().__init__(f"{answerer(reader)} {words}, {REASONS[name]}")
@@ -113,9 +114,10 @@ class BadRead(Exception):
 
 
 def footprints_of(model: Model, operations: Sequence[Operation]) -> Footprints:
-    """Make the footprints of a history.
+    """Return the read and write sets of a history's transactions.
 
-    Raises BadRead, and HistoryError if the history does not tell which write each read saw.
+    Raises BadRead for a read that no committed write explains, and HistoryError if the history does not show which
+    write each read saw.
     """
     if model.name == "append" or (is_transactional(model) and appends_only(operations)):
         return _Lists(operations).footprints()
@@ -149,7 +151,7 @@ def _claim(owners: dict[Any, str | None], key: Any, operation: Operation) -> Non
 
 
 class _Registers:
-    """Makes the footprints of a history of registers."""
+    """Derives the transactions' read and write sets (``Footprints``) from a history of registers."""
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
         self._model = model
@@ -235,7 +237,7 @@ def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
 
 
 class _Lists:
-    """Makes the footprints of a history of lists."""
+    """Derives the transactions' read and write sets (``Footprints``) from a history of lists."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self._transactions = [Transaction(each, each.known, {}) for each in operations]

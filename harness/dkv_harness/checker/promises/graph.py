@@ -36,7 +36,7 @@ class Graph:
         self.acyclic = placed == len(times)
 
     def reason(self, edge: Edge) -> int | None:
-        """Return the reason of an edge, or None if the graph lacks the edge."""
+        """Return the bit mask of the solver's choices that an edge depends on, or None if the graph lacks the edge."""
         return self._out[edge[0]].get(edge[1])
 
     def order(self) -> list[int]:
@@ -48,11 +48,16 @@ class Graph:
         return self.place[edge[0]] < self.place[edge[1]]
 
     def obstacle(self, edge: Edge) -> int | None:
-        """Return None if the edge can be added. If it would close a cycle, return the reasons of that path, ORed."""
+        """Return None if the edge can be added without closing a cycle.
+
+        Otherwise return the bit mask of the solver's choices on which the other edges of that cycle depend.
+        """
         return None if self.follows(edge) else self._reach(edge[1], edge, self._out).get(edge[0])
 
     def add(self, edge: Edge, reason: int) -> None:
-        """Add an edge, and update the order if necessary. The edge must be new and have no ``obstacle``."""
+        """Add an edge, and update the topological order if necessary. The edge must be new, and must not
+        close a cycle.
+        """
         start, end = edge
         if not self.follows(edge):
             before = self._reach(start, edge, self._in)
@@ -68,10 +73,11 @@ class Graph:
         del self._out[edge[0]][edge[1]], self._in[edge[1]][edge[0]]
 
     def _reach(self, first: int, between: Edge, edges: Sequence[dict[int, int]]) -> dict[int, int]:
-        """Return the nodes that are reachable from ``first``, each with the combined reasons of its path.
+        """Return the nodes that are reachable from ``first``, each with the bit mask of the choices its path depends
+        on.
 
         Only nodes that lie between the two ends of the edge ``between`` in the current order are visited. Paths that
-        depend on few choices are preferred.
+        depend on few of the solver's choices are preferred.
         """
         low, high = self.place[between[1]], self.place[between[0]]
         found = dict[int, int]()

@@ -18,12 +18,14 @@ class Promise(StrEnum):
     READ_COMMITTED = "read-committed"
 
     def includes(self, other: Promise) -> bool:
-        """Whether every history that keeps this promise keeps the other."""
+        """Whether this consistency model implies ``other``, so that every history that satisfies it satisfies both."""
         return self is other or any(weaker.includes(other) for weaker in NEXT_WEAKER[self])
 
     @property
     def reads_one_state(self) -> bool:
-        """Whether a transaction reads from one snapshot, which has all that was committed before it in the order."""
+        """Whether, in this model, a transaction reads from one snapshot, which has every commit that is ordered before
+        it.
+        """
         return self in ONE_STATE
 
 
@@ -39,10 +41,10 @@ NEXT_WEAKER = {
 }
 ONE_STATE = frozenset(promise for promise in Promise if promise.includes(Promise.SNAPSHOT_ISOLATION))
 ISOLATIONS = (Promise.LINEARIZABLE, Promise.SERIALIZABLE, Promise.SNAPSHOT_ISOLATION, Promise.READ_COMMITTED)
-"""The promises that a run can check key by key, or for each group of keys that transactions use together.
+"""The consistency models that can be checked separately for each key, or for each set of keys used together.
 
-A history keeps one of them if each of its parts does, provided that no two parts share a key.
+A history satisfies such a model if each of its parts does, provided that no two parts share a key.
 """
 BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
-"""The promises that require a process's order to be kept only among its operations on the same key."""
+"""The consistency models that require a process's order to be kept only among its operations on the same key."""
 OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

@@ -26,17 +26,28 @@ from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
 from dkv_harness.history.records import Validity
 
 CAUSAL_TRANSACTIONS_MAX = 50_000
-"""The most transactions that are checked for causal consistency. The sets of their predecessors take some 300 MB."""
+"""The maximum number of transactions that are checked for causal consistency.
+
+The sets of their predecessors take some 300 MB.
+"""
 CHOICES_MAX = 50_000
-"""The most choices in one search. A reason has a bit for each, so memory grows with the square of this number."""
+"""The maximum number of choices in one search.
+
+Each added edge has a bit mask with a bit for each choice, so memory grows with the square of this number.
+"""
 RIVALS_MAX = 8
-"""How many of the writes that wrongly lie between a read and its source are moved in one round of the search. Moving
-these often moves the rest too.
+"""The maximum number of misplaced writes per read that are moved in one round of the search.
+
+A write is misplaced if it wrongly lies between a read and the write that the read saw. Moving this many often moves the
+rest too.
 """
 
 
 class _Way(NamedTuple):
-    """One way to meet a demand: the edge to add and, if the demand is to choose a read's source, that source."""
+    """One way to repair a defect of the current order (a ``_Demand``).
+
+    It has the edge to add and, if the task is to choose which write a read saw, that write's transaction.
+    """
 
     edge: Edge | None
     source: Transaction | None = None
@@ -44,10 +55,11 @@ class _Way(NamedTuple):
 
 @dataclass(slots=True)
 class _Demand:
-    """A defect of the current order, which one of ``ways`` must repair as long as the choices in ``reason`` stand.
+    """A defect of the current order of commits, which one of ``ways`` must repair.
 
-    If there is a ``read``, the ways choose its source. Once a way is chosen, ``added`` is the edge to remove when the
-    choice is undone, and ``bit`` stands for the choice in reasons.
+    ``reason`` is the bit mask of the earlier choices that cause the defect. If there is a ``read``, the ways choose
+    which write it saw. Once a way is chosen, ``added`` is the edge to remove when the choice is undone, and ``bit``
+    stands for the choice in such masks.
     """
 
     ways: list[_Way]
@@ -58,7 +70,10 @@ class _Demand:
 
 
 class Solver:
-    """The search for one promise. Without ``ambiguous``, reads with several possible sources are left out."""
+    """Searches for an order of commits that satisfies one consistency model.
+
+    If ``ambiguous`` is false, reads that may have seen any of several writes are left out.
+    """
 
     def __init__(self, footprints: Footprints, promise: Promise, *, ambiguous: bool = True) -> None:
         self._promise = promise
@@ -123,7 +138,9 @@ class Solver:
     # ---- choosing
 
     def _meet(self, demand: _Demand) -> bool:
-        """Meet a demand, taking back earlier choices if necessary. Return False if that is impossible."""
+        """Repair a defect of the current order, undoing earlier choices if necessary. Return False if that is
+        impossible.
+        """
         while not self._choose(demand):
             if not demand.reason:
                 return False
@@ -134,7 +151,7 @@ class Solver:
         return True
 
     def _take_back(self, bit: int) -> _Demand:
-        """Undo a choice and all choices that depend on it, and return its demand.
+        """Undo the choice ``bit`` and all choices that depend on it, and return the defect that it had repaired.
 
         Other later choices stay, because in a long history they concern unrelated transactions.
         """
@@ -236,9 +253,9 @@ class Solver:
             yield _Demand(ways, reason | why | committed[reader] | committed[rival])
 
     def _possible_sources(self, reader: Transaction, read: Read) -> list[_Way]:
-        """Return a way for each possible source of the read, the likeliest first.
+        """Return an option (``_Way``) for each write that the read may have seen, the likeliest first.
 
-        The likeliest source is the most recent write that began before the read ended.
+        The likeliest is the most recent write that began before the read ended.
         """
 
         def distance(source: Transaction | None) -> tuple[bool, int]:

@@ -1,7 +1,8 @@
-"""Describes the faults that are active, for ``status``, ``top``, the live page and Locust's chart. No I/O.
+"""Describes the active faults, for ``status``, ``top``, the live web page and Locust's chart. No I/O.
 
-What is active comes from the nodes, so a fault shows whoever injected it. Its name comes from the record of acts,
-because a node cannot tell whether a link was cut by ``isolate`` or by ``partition``.
+The nodes report which faults are active, so a fault is shown no matter which process injected it. The name of a fault
+comes from the log of the testbed's actions (``acts``), because a node cannot know whether ``isolate`` or ``partition``
+cut a link.
 """
 
 from __future__ import annotations
@@ -17,16 +18,19 @@ from dkv_harness.interfaces import Link, Shape
 from dkv_harness.runtime.node_names import by_number, sides
 
 SPELLED_LINKS_MAX = 20
-"""The most directed links that are named one by one: all those of five nodes."""
+"""The maximum number of directed links that a description lists individually. Five nodes have 20 links."""
 CUT = "cut"
-"""The verb under which all cuts are kept in ``Names``, and the name of a cut that no command has made."""
+"""The key under which ``Names`` stores every cut link, regardless of the subcommand that cut it.
+
+It is also the displayed name of a cut that no subcommand has made.
+"""
 SHAPED = "shaped"
-"""The name of the faults of a link that have no definition, such as jitter."""
+"""The displayed name of a link fault that is not one of ``SIMPLE_FAULTS``, such as jitter."""
 
 Settings = Mapping[str, Mapping[str, float]]
-"""For each field that is set, such as ``disk.full``, its value at each node that has it."""
+"""The active disk and clock faults: maps a fault setting, such as ``disk.full``, to its value on each node."""
 Names = Mapping[tuple[str, Link | str], str]
-"""For a verb and a link or node, the name that the user has typed for that fault."""
+"""Maps (subcommand, link or node) to the command name that the user typed to inject that fault."""
 
 _ON_LINKS = [fault for fault in SIMPLE_FAULTS if fault.part is Part.LINK]
 _ON_NODES = {fault.key: fault for fault in SIMPLE_FAULTS if fault.part is not Part.LINK}
@@ -42,12 +46,15 @@ class ActiveFault:
 
     @property
     def sentence(self) -> str:
-        """The label, followed by the name unless the label has that already."""
+        """The text that is shown for the fault: ``label``, followed by ``name`` unless the label contains the name."""
         return self.label if self.name in self.label.replace(":", "").split() else f"{self.label} ({self.name})"
 
 
 def typed_names(acts: Iterable[Act]) -> Names:
-    """Return the latest name that was typed for each fault since the whole cluster was last healed."""
+    """Return, for each fault, the command name with which the user last injected it.
+
+    Commands from before the last ``heal`` of the whole cluster are ignored.
+    """
     simple = {fault.verb for fault in SIMPLE_FAULTS}
     names: dict[tuple[str, Link | str], str] = {}
     isolated: dict[str, str] = {}
@@ -67,9 +74,10 @@ def typed_names(acts: Iterable[Act]) -> Names:
 
 
 def settings_of(states: Mapping[str, Any], jumps_s: Mapping[str, float]) -> Settings:
-    """Return the faults of disks and clocks in these answers of fault ports.
+    """Return the active disk and clock faults, given each node's reply from its fault injection port.
 
-    A monotonic clock keeps its offset when it is healed. So only ``jumps_s`` of it count: each node's jumps since then.
+    A monotonic clock keeps its offset after ``heal``, so not all of the offset is an active fault. Only the part in
+    ``jumps_s`` counts, which has the sum of each node's clock jumps since the last ``heal``.
     """
     settings: dict[str, dict[str, float]] = {}
     for node, state in states.items():
@@ -103,7 +111,10 @@ def of_links(cuts: Collection[Link], shapes: Mapping[Link, Shape], names: Names)
 
 
 def of_nodes(settings: Settings, names: Names) -> Iterator[ActiveFault]:
-    """Yield a fault for each field that is set at a node. A field without a definition is shown as it is."""
+    """Yield an ``ActiveFault`` for each fault setting of each node, such as ``disk.full``.
+
+    A setting that belongs to no predefined fault is described by its raw name and value.
+    """
     for key, values in settings.items():
         for node, value in values.items():
             if fault := _ON_NODES.get(key):
@@ -114,7 +125,7 @@ def of_nodes(settings: Settings, names: Names) -> Iterator[ActiveFault]:
 
 
 def _grouped(keys: Mapping[Link, Any]) -> list[tuple[Any, set[Link]]]:
-    """Return each key with its links, in the order of the keys."""
+    """Invert the mapping ``keys``: return each of its values with the set of links that have it, sorted by value."""
     return [(key, {link for link in keys if keys[link] == key}) for key in sorted({*keys.values()})]
 
 
@@ -123,7 +134,11 @@ def _ends(links: Iterable[Link]) -> tuple[str, ...]:
 
 
 def _drawn(of: Collection[Link], both: str, one: str) -> str:
-    """Format links with the symbol ``both`` where both directions are given (``n1 ↮ n2``), and else with ``one``."""
+    """Format links as text, such as ``n1 ↮ n2``.
+
+    Two nodes are joined by the symbol ``both`` if ``of`` has both directions between them, and otherwise by the symbol
+    ``one``.
+    """
     if len(of) > SPELLED_LINKS_MAX:
         return ", ".join(sides(of, both, one))
     pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]

@@ -1,4 +1,7 @@
-"""Reads and changes the links of applications, by requests to the supervisor. Each function may raise HarnessError."""
+"""Reads and changes the proxied connections between users' applications and the nodes, and their faults.
+
+Each function sends requests to the supervisor (the nodes' parent process), and may raise HarnessError.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ _FAULTS = "application_faults"
 
 
 def addresses(run_dir: RunDir, name: str) -> dict[str, str]:
-    """Return an application's address of each member. They are made at the first call, and last until ``down``."""
+    """Return, by node name, the proxy addresses through which the application ``name`` reaches the members.
+
+    The addresses are created at the first call, and stay valid until ``dkv-harness down``.
+    """
     check_name(name)
     return change(run_dir, Change(name)).addresses
 
@@ -59,7 +65,7 @@ def active(run_dir: RunDir) -> list[Fault]:
 
 
 def set_faults(run_dir: RunDir, wanted: Sequence[Fault]) -> Outcome:
-    """Give the applications exactly these faults."""
+    """Make ``wanted`` the only active faults between applications and nodes: begin the missing ones, end the rest."""
     present = active(run_dir)
     kept = {_identity(fault) for fault in wanted} & {_identity(fault) for fault in present}
     begin = [fault for fault in wanted if _identity(fault) not in kept and not fault.is_lost]
@@ -72,7 +78,10 @@ def _identity(fault: Fault) -> object:
 
 
 def warnings_about(ended: Iterable[Fault], errors: Iterable[str] = ()) -> list[str]:
-    """Return a warning for each of these faults that was lost or has met no traffic, and for each error."""
+    """Return a warning for each ended fault that may have had no effect, and for each of ``errors``.
+
+    A fault gets a warning if it was lost because the proxy exited, or if it never affected any traffic.
+    """
     texts = []
     for fault in ended:
         if fault.is_lost:

@@ -1,9 +1,9 @@
 """``exchange`` is a blocking HTTP client: it sends a request to a node and returns the whole reply.
 
-All that asks a node without putting it under load uses it: the subcommands, the surveys, and a load test's queries. It
-needs only the standard library, so that commands start fast.
+It is used for every request that is not part of a generated load: by the subcommands, for status polls, and for a load
+test's own queries. It needs only the standard library, so that commands start fast.
 
-Load goes through connections that fit their callers' way of waiting: ``generators.link`` (callbacks),
+Generated load uses other clients, each suited to its caller's concurrency model: ``generators.link`` (callbacks),
 ``bench.wires.http1`` (no I/O), ``systems.connections`` (coroutines) and ``load.clients.connection`` (greenlets).
 """
 
@@ -27,7 +27,7 @@ ADVICE_AS_COMMANDS = {
     "POST /leave to it, or transfer its leadership first": "use `dkv-harness leave`, or `dkv-harness transfer` first",
     "GET /nodes lists": "`dkv-harness status` lists",
 }
-"""The phrases in which a node's error message advises an HTTP request, each with the testbed's commands for that."""
+"""Replacements for a node's error messages: advice to send an HTTP request becomes a ``dkv-harness`` command."""
 
 BODY_BYTES_MAX = 8 << 20
 """The default size limit of a reply. Any status reply fits; it guards against another program on the node's port."""
@@ -54,7 +54,10 @@ class Reply:
 
     @property
     def error(self) -> str:
-        """The node's error message, with advice that names the testbed's commands. Without one, the status code."""
+        """The error message in the reply, or the status code if the reply has no message.
+
+        Advice to send an HTTP request is replaced with the equivalent ``dkv-harness`` command.
+        """
         if not isinstance(self.body, dict) or "error" not in self.body:
             return f"status {self.status}"
         message = str(self.body["error"])
@@ -64,7 +67,7 @@ class Reply:
 
 
 class Caller(Protocol):
-    """What an exchange needs of credentials: the headers to send, and the TLS context if the cluster uses TLS."""
+    """The credentials that ``exchange`` needs: the headers to send, and the TLS context if the cluster uses TLS."""
 
     @property
     def headers(self) -> dict[str, str]: ...
@@ -136,7 +139,10 @@ class KeptConnections:
         return connection
 
     def keep(self, address: str, connection: http.client.HTTPConnection) -> bool:
-        """Put a connection into the pool. Return False if it or the pool is closed; the caller then has to close it."""
+        """Put a connection into the pool. If the connection or the pool is closed, return False instead.
+
+        After False, the caller has to close the connection.
+        """
         with self._lock:
             if is_kept := connection.sock is not None and not self._is_closed:
                 self._idle.setdefault(address, []).append(connection)

@@ -1,9 +1,11 @@
 """``FaultPorts`` is the client of the nodes' *fault ports*, the HTTP ports through which faults are injected into dkv.
 
-It needs no root. A node drops or delays whole *messages*, so nothing is left half-sent, and a one-way cut is exactly
-one way. A restarted node has forgotten its faults. A cut link stays cut at its other end, but only one end has a delay.
-So delays and other shapes are also recorded in a file, from which ``restore_links`` gives them to the new process. Cuts
-are not recorded, because scripts rely on ``restart all`` to bring a partitioned cluster back.
+It needs no root privileges. A node drops or delays whole messages, so no message is left half-sent, and a one-way cut
+affects exactly one direction.
+
+A node loses its faults when it restarts. A cut link stays cut, because the node at the other end also has the cut. A
+delay or a loss rate is set at only one end. These are therefore also recorded in a file, from which ``restore_links``
+sends them to the new process. Cuts are not recorded, because scripts rely on ``restart all`` to end a partition.
 """
 
 from __future__ import annotations
@@ -30,9 +32,15 @@ from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
 
 FAULT_S = 1.0
-"""The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
+"""The timeout of a request to a node's fault injection port. It is short because the node only stores the fault.
+
+A paused node handles the request when it resumes.
+"""
 OPENING_POLL_S = 0.02
-"""How often a starting node's fault port is tried. It opens first of all, before the node loads its data."""
+"""The interval between attempts to reach the fault injection port of a starting node.
+
+That port is the first to open, before the node loads its data.
+"""
 
 
 class Unreached(Refused):
@@ -40,10 +48,11 @@ class Unreached(Refused):
 
 
 class FaultPorts:
-    """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts.
+    """The client of the nodes' fault injection ports. It also implements ``LinkInjector``.
 
-    ``run_dir`` keeps what the nodes cannot tell: the links' shapes, and which jumps of clocks are not healed yet. It
-    also keeps the faults of disks and clocks, for when a node is paused or stuck in a slow flush.
+    ``nodes`` returns the supervisor's record of each node. Files in ``run_dir`` store what the nodes cannot report: the
+    delays and loss rates of links, and which clock jumps are not healed yet. They also store the disk and clock faults,
+    for when a node cannot answer because it is paused or stuck in a slow flush.
     """
 
     name = "hook"
@@ -53,15 +62,19 @@ class FaultPorts:
         self._run_dir = run_dir
         self._record = run_dir.links if run_dir else None
         self.within: Callable[[str, Callable[[], Reply]], Reply] = lambda _, call: call()
-        """Makes a call inside the network namespace of the named node, because the port is on that node's loopback."""
+        """A function that runs a request inside the network namespace of the named node.
+
+        It is needed because a node's fault injection port listens on the loopback address of that namespace.
+        """
 
     def exist(self) -> bool:
         return all(node["fault"] for node in self._nodes())
 
     def put(self, part: str, bodies: Mapping[str, Any]) -> list[str]:
-        """Replace ``part`` (links, disk, clock or points) of these nodes' faults, each with its own body.
+        """Replace one category of faults on several nodes. ``part`` is "links", "disk", "clock" or "points".
 
-        Return a warning for each running node that did not accept it. Raises Unreached if none did.
+        ``bodies`` maps each node's name to its request body. Return a warning for each running node that did not accept
+        the request. Raises Unreached if no node accepted it.
         """
         if part == "disk":  # A node that does not answer in time takes the request later.
             self._remember(part, bodies)
@@ -74,7 +87,10 @@ class FaultPorts:
         return warnings
 
     def heal(self, names: Sequence[str] = ()) -> list[str]:
-        """Remove all faults of these nodes, or of every node. It warns and raises as ``put`` does."""
+        """Remove all faults from the named nodes, or from every node if ``names`` is empty.
+
+        Return a warning for each running node that did not accept the request. Raises Unreached if no node accepted it.
+        """
         healed = names or self._names()
         self._keep_jumps(dict.fromkeys(healed, 0))
         if self._run_dir is not None:
@@ -101,9 +117,10 @@ class FaultPorts:
         return self.put("links", by_node)
 
     def restore_links(self, names: Sequence[str], timeout_s: float) -> list[str]:
-        """Give these starting nodes their link faults as soon as their ports open. Return warnings.
+        """Send the recorded link faults to these starting nodes, as soon as their fault injection ports open.
 
-        The record is read again after each request, because another command may have changed it meanwhile.
+        Return warnings for the user. The file of recorded faults is read again after each request, because another
+        command may have changed it meanwhile.
         """
         sent: dict[str, Document] = {name: {} for name in names}
         deadline = AwakeDeadline(timeout_s)
@@ -118,14 +135,19 @@ class FaultPorts:
         return []
 
     def _unsent(self, sent: Mapping[str, Document]) -> dict[str, Document]:
-        """Return the recorded link faults of those of these nodes that run and were sent other ones."""
+        """Return the recorded link faults of each running node in ``sent`` for which they differ from
+        ``sent[name]``.
+        """
         recorded = self._recorded()
         running = [node["name"] for node in self._nodes() if node["running"] and node["name"] in sent]
         wanted = {name: recorded.get(name, {}) for name in running}
         return {name: links for name, links in wanted.items() if links != sent[name]}
 
     def faults_in(self, states: Mapping[str, Any]) -> Broken:
-        """Return the faults of the nodes that have answered, and the recorded faults of the other nodes."""
+        """Return the cluster's active faults, given the replies of the nodes' fault injection ports in ``states``.
+
+        For a node that did not reply, the faults recorded in the run directory are used.
+        """
         recorded = self._recorded()
         members = recorded.keys() & self._names() if recorded else ()
         by_node = {name: recorded[name] for name in members} | _documents(states)
@@ -133,7 +155,10 @@ class FaultPorts:
         return replace(understood(by_node), settings=settings_of(known, self._jumps_s(known)))
 
     def with_remembered(self, states: Mapping[str, Any]) -> dict[str, Any]:
-        """Return these answers, and for each other running node what its disk and clocks were last set to."""
+        """Return the nodes' replies in ``states``, completed for the running nodes that did not reply.
+
+        Such a node gets the disk and clock faults that were last recorded for it.
+        """
         return {node["name"]: states.get(node["name"]) or self._remembered(node) for node in self._nodes()}
 
     def _remembered(self, node: Mapping[str, Any]) -> dict[str, Any]:
@@ -177,7 +202,10 @@ class FaultPorts:
         return {}
 
     def _keep(self, by_node: Mapping[str, Document]) -> None:
-        """Replace the record atomically. This comes before the requests, so that no starting node misses a change."""
+        """Atomically replace the file that records the link faults.
+
+        Call this before sending the faults to the nodes, so that a node that is just starting cannot miss the change.
+        """
         if self._record is None:
             return
         if not any(by_node.values()):
@@ -191,7 +219,7 @@ class FaultPorts:
         return {link: link not in cuts if states.keys() & link else None for link in links}
 
     def save(self) -> Callable[[], None]:
-        """Return a function that brings back exactly the present faults."""
+        """Capture the currently active faults, and return a function that restores exactly these faults."""
         states = self.states()
         return partial(self._restore, states, self.faults_in(states), self._jumps_s(states))
 
@@ -209,21 +237,29 @@ class FaultPorts:
             self.put("points", {name: before[name]["points"] for name in disarmed})
 
     def _are_all_down(self) -> bool:
-        """Whether the record alone takes a change of links, until the nodes start."""
+        """Whether all nodes have a fault injection port, but none of them is running.
+
+        A change of link faults is then only recorded in a file, and takes effect when the nodes start.
+        """
         return all(node["fault"] and not node["running"] for node in self._nodes())
 
     def _names(self) -> list[str]:
         return [node["name"] for node in self._nodes()]
 
     def states(self, names: Sequence[str] = ()) -> dict[str, Any]:
-        """Return the state of each of these nodes, or of all nodes, that answers."""
+        """Return the fault state of the named nodes (of all nodes by default). Nodes that do not answer are
+        left out.
+        """
         awake = [node["name"] for node in self._nodes() if node["fault"] and state_of(node) is State.RUNNING]
         with suppress(Unreached):
             return self._ask("GET", "/faults", dict.fromkeys(name for name in awake if name in names or not names))[0]
         return {}
 
     def _ask(self, method: str, path: str, bodies: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-        """Ask those of these nodes that run, all at once. Return their answers by name, and the warnings."""
+        """Send a request in parallel to the fault injection port of each running node in ``bodies``.
+
+        Return the replies by node name, and a warning for each request that failed.
+        """
         ports = {node["name"]: node["fault"] for node in self._nodes() if node["running"] and node["name"] in bodies}
         if deaf := ", ".join(name for name, port in ports.items() if not port):
             raise Unreached(f"{deaf} was started without a fault port (`up --no-fault-port`): nothing was done")
@@ -263,9 +299,10 @@ def rates_of(state: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _clocks(before: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the request that gives a node's clocks their earlier rates, and its wall clock its earlier offset.
+    """Return the request body that resets a node's clocks from the state ``now`` to the state ``before``.
 
-    A wall clock that has run at a wrong rate all along keeps the offset that it has gained.
+    It restores the rates of the clocks, and the offset of the wall clock. A wall clock that has run at a wrong rate the
+    whole time keeps the offset that it has gained.
     """
     wanted = rates_of(before)
     if "wall" in wanted:

@@ -19,8 +19,10 @@ from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK
 from dkv_harness.interfaces import Link, Shape
 
 SHORT_DELAY_S = 0.005
-"""A shorter delay is applied by the receiver, and every other shape by the sender. A leader flushes right after it has
-sent an entry, and would hold a delayed message back until that flush ends.
+"""Link delays shorter than this are applied by the receiving node. The sender applies all other degradations.
+
+The reason is that a leader flushes right after it has sent an entry, and would hold a delayed message back until that
+flush ends.
 """
 Document = dict[str, dict[str, dict[str, Any]]]
 """The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
@@ -28,14 +30,14 @@ Document = dict[str, dict[str, dict[str, Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """The active faults of a cluster: cut and shaped links, the faults of disks, clocks and CPUs, and others."""
+    """A cluster's active faults: cut and degraded links, faults of disks, clocks and CPUs, and others."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
     settings: Settings = field(default_factory=dict)
     names: Names = field(default_factory=dict, compare=False)
     floods: tuple[str, ...] = ()
-    """The label of each flood."""
+    """The description of each running flood (background load of costly requests), such as "flood of 64 batches"."""
     of_applications: tuple[ActiveFault, ...] = ()
 
     @property
@@ -53,7 +55,7 @@ class Broken:
 
     @property
     def ended(self) -> str:
-        """The sentence that says that these faults are over."""
+        """The message that tells the user that these faults have ended."""
         has_others = self.settings or self.floods or self.of_applications
         return "every fault has ended" if has_others else "all link faults are cleared"
 
@@ -68,7 +70,7 @@ class Broken:
         return [fault.sentence for fault in self.active()]
 
     def document(self) -> dict[str, Any]:
-        """Return the faults as JSON, with only those fields of a shape that differ from the default."""
+        """Return the faults as a JSON object. A degraded link lists only the settings that differ from the default."""
         shaped = [{"from": a, "to": b, **_fields(shape)} for (a, b), shape in sorted(self.shapes.items())]
         slowed = {"flush_delays_s": dict(self.flush_delays_s), "cpu_shares": dict(self.cpu_shares)}
         document = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
@@ -114,7 +116,10 @@ def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, 
 
 
 def understood(by_node: Mapping[str, Document]) -> Broken:
-    """Convert nodes' documents back into faults. A link is cut if either of its ends says so."""
+    """Convert the link settings that each node reports into the cluster's link faults.
+
+    A link counts as cut if the node at either end reports a cut.
+    """
     cuts: set[Link] = set()
     shapes: dict[Link, Shape] = {}
     for node, document in by_node.items():

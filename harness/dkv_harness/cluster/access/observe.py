@@ -1,7 +1,7 @@
-"""Collects what a survey is made of: the supervisor's record of each process, and the answers of dkv's nodes.
+"""Collects the cluster's status (a ``Survey``) from the supervisor's process records and the nodes' replies.
 
-The supervisor is the nodes' parent process. ``survey_nodes`` asks dkv's nodes, for commands, experiments and load tests
-alike. Its counterpart for other systems is ``systems.clients.adapted_client.survey_adapted``.
+The supervisor is the nodes' parent process. ``survey_nodes`` queries dkv's nodes, for commands, experiments and load
+tests alike. Its counterpart for other systems is ``systems.clients.adapted_client.survey_adapted``.
 """
 
 from __future__ import annotations
@@ -25,20 +25,21 @@ from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 
 DIGESTS = "/hashkv"
 GOSSIP = "/nodes"
-"""The routes that a poll may ask for besides the status."""
+"""The HTTP paths that ``survey_nodes`` can request besides ``/status``: data digests and gossip membership."""
 STATUS_S = 1.0
 """The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""
 TABLE_S = 5.0
 """The timeout for the shard table. It is long, because without the table the cluster would seem to have one group."""
 CPU_SAMPLE_S = 0.1
-"""The time over which a node's processor use is measured."""
+"""The length of the interval over which a node's CPU use is measured."""
 
 
 def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
-    """Query the supervisor and every node once, and return the result.
+    """Query the supervisor and every node once, and return the cluster's status.
 
-    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer. A caller that polls passes
-    ``kept``, which is used with TLS: a handshake with each node for each poll would take most of a core.
+    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer. A caller that polls should
+    pass the connection pool ``kept``. The pool is used if the cluster has TLS, because a handshake with each node for
+    each poll would take most of a core.
     """
     credentials = security.credentials(run_dir)
     kept = kept if credentials.ca else None
@@ -50,7 +51,10 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
 
 
 def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
-    """Return a survey of the processes alone. No node is asked, so none can delay it."""
+    """Return the cluster's status from the supervisor's process records only.
+
+    No node is queried, so a slow node cannot delay the call.
+    """
     state = ask(run_dir, "state")
     members = tuple(process_of(node, scheme) for node in state["nodes"])
     return Survey(members, conditions=state.get("conditions", ""))  # An older version's supervisor names none.
@@ -59,9 +63,10 @@ def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
 def survey_nodes(
     members: Sequence[Member], credentials: Caller, also: Collection[str] = (), kept: KeptConnections | None = None
 ) -> Survey:
-    """Ask the running nodes, all at once, for their status and for the routes in ``also``: DIGESTS, GOSSIP.
+    """Query the running dkv nodes in parallel, and return the cluster's status.
 
-    If a member's pid is known, only a status with that pid counts.
+    ``also`` lists the paths to request besides ``/status``: ``DIGESTS``, ``GOSSIP`` or both. If a member's pid is
+    known, a reply that has a different pid is ignored.
     """
     running = [member for member in members if member.state is State.RUNNING]
     requests = [(member.rest, path) for path in ("/status", *also) for member in running]
@@ -159,14 +164,17 @@ def is_paused(pid: int) -> bool:
 
 @lru_cache(maxsize=256)
 def _process(pid: int) -> Any:
-    """Return psutil's handle of a process. Making one costs more than asking it, and polls ask many times a second."""
+    """Return a cached ``psutil.Process`` for the pid.
+
+    Creating the object costs more than querying it, and status polls query it many times a second.
+    """
     import psutil
 
     return psutil.Process(pid)
 
 
 def with_usage(found: Survey) -> Survey:
-    """Return the survey with the memory and processor use of each process, which takes CPU_SAMPLE_S to measure."""
+    """Return the cluster's status with each process's memory and CPU use added. This takes CPU_SAMPLE_S."""
     import psutil
 
     members = {member.name: member for member in found.members}

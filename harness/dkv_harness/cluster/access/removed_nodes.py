@@ -12,14 +12,17 @@ from dkv_harness.survey.survey import Member, State, Survey
 
 _LOGGED_REASONS = ("stopping: left the cluster", "stopping: this node was removed from the cluster")
 LOG_LINES = 50
-"""How far from the log's end the reason is searched. A shutdown logs only a few lines."""
+"""How many lines at the end of a node's log are searched for the reason why it stopped.
+
+A shutdown logs only a few lines.
+"""
 
 
 def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
-    """Return the stopped nodes that once were ready, but are no longer members. Crashed ones are left out.
+    """Return the stopped nodes that were once ready, but that the leader no longer lists as members.
 
-    With ``--cluster-size``, a replaced node stays a member without a vote for a while. The learners say nothing,
-    because a leader lists a removed node among them for a while.
+    Crashed nodes are left out. With ``--cluster-size``, a replaced node stays a non-voting member for a while. The
+    leader's list of learners is not used, because a removed node remains in that list for a while.
     """
     if survey.is_adapted or survey.leader is None or survey.leader.status is None:
         return ()
@@ -29,12 +32,18 @@ def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
 
 
 def among(run_dir: RunDir, survey: Survey) -> list[str]:
-    """Return the nodes that do not run, and were removed according to the leader or to their own logs."""
+    """Return the nodes that are not running and were removed from the cluster.
+
+    A node counts as removed if either the leader's member list or the node's own log shows that.
+    """
     logged = [member.name for member in survey.members if member.pid is None and has_logged_removal(run_dir, member)]
     return [*dict.fromkeys([*according_to_leader(run_dir, survey), *logged])]
 
 
 def has_logged_removal(run_dir: RunDir, member: Member) -> bool:
-    """Whether the node's last process gave its removal as the reason to stop. This needs no leader."""
+    """Whether the log of the node's last process says that it stopped because it was removed from the cluster.
+
+    This check works even if the cluster has no leader.
+    """
     lines = run_dir.log_tail(member.name, LOG_LINES, member.log_start)
     return any(reason in line for line in lines for reason in _LOGGED_REASONS)

@@ -104,7 +104,7 @@ def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
 
 
 def serves_newest(run_dir: RunDir, node: Node) -> bool:
-    """Whether the node presents the certificate that is now in its file to a new connection."""
+    """Whether the node has loaded its current certificate file, as checked by opening a new TLS connection."""
     context = credentials(run_dir).context()
     host, _, port = node.rest.rpartition(":")
     assert context is not None, "a certificate was requested from a cluster without TLS"

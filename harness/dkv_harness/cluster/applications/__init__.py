@@ -1,1 +1,1 @@
-"""The proxy between users' applications and the nodes, in which the faults of those links act."""
+"""A proxy between users' applications and the nodes, which injects faults into their connections."""

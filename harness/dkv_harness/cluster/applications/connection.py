@@ -1,6 +1,6 @@
-"""``Connection`` carries one connection of an application to a node, under the faults of their link.
+"""``Connection`` proxies one connection from an application to a node, and applies the active faults to it.
 
-TLS ends here, under the node's own certificate, because the replies have to be translated.
+The proxy terminates TLS, using the node's own certificate, because it has to rewrite the node addresses in replies.
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ _TLS_HANDSHAKE = b"\x16"
 _HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 """The event for a socket whose other end has finished sending, even if data is unread. Only Linux has POLLRDHUP."""
 _HANDSHAKE_TRIPS = 2
-"""How often the handshake of TCP crosses the link before a request can. That of TLS 1.3 adds as many."""
+"""The number of one-way trips that a TCP handshake needs before a request can be sent.
+
+A TLS 1.3 handshake adds the same number again.
+"""
 
 
 class Route(Protocol):
-    """What a connection needs of its link."""
+    """The interface that a proxied ``Connection`` needs from the link between its application and its node."""
 
     faults: LinkFaults
 
@@ -42,11 +45,14 @@ class Route(Protocol):
 
 
 class Connection:
-    """Takes over the socket ``accepted``. ``on_end`` is called when both sides are closed, maybe more than once."""
+    """One proxied connection between an application and a node. It takes ownership of the socket ``accepted``.
+
+    ``on_end`` is called when both sides are closed, and may be called more than once.
+    """
 
     def __init__(self, accepted: socket.socket, route: Route, on_end: Callable[[Connection], None]) -> None:
         self._accepted: socket.socket | None = accepted
-        """None once a transport owns the socket, or it is closed."""
+        """The application's socket. It is None once an asyncio transport owns the socket, or the socket is closed."""
         self._route = route
         self._faults = route.faults
         self._on_end = on_end
@@ -56,14 +62,17 @@ class Connection:
         self._application.peer = self._node
         self._node.peer = self._application
         self._is_mute = False
-        """Whether replies have stopped. One that followed a lost reply would be taken for it."""
+        """Whether all further replies on this connection are dropped, because one reply was dropped.
+
+        The application would mistake a later reply for the lost one.
+        """
         self._awaits_reset = False
         self._faults_changed = asyncio.Event()
         self._opening = asyncio.create_task(self._open(accepted))
         self._opening.add_done_callback(lambda _: self._close_accepted())
 
     def follow_faults(self) -> None:
-        """Apply a change of the link's faults."""
+        """Apply the link's current faults to this connection. Call this whenever the faults have changed."""
         if not self._application.is_lost and self._faults.fire(RESET):
             self.reset()
             return
@@ -81,7 +90,10 @@ class Connection:
         self._on_end(self)
 
     async def _open(self, accepted: socket.socket) -> None:
-        """Dial the node first, so that a paused node stalls the application's TLS handshake too."""
+        """Set up both sides of the proxied connection.
+
+        The connection to the node is opened first, so that a paused node also stalls the application's TLS handshake.
+        """
         try:
             first = await _first_byte(accepted)
             if not first or self._faults.fire(RESET):
@@ -153,7 +165,7 @@ class Connection:
 
 
 def untranslatable(address: str) -> str:
-    """Explain why a reply that names this address was withheld."""
+    """Return the error message for a reply that the proxy withheld because it named the unknown ``address``."""
     return (
         f"a reply named {address}, which is no node of this testbed. The application got status 502 instead, because "
         "it could go around its faults there. Add nodes only with `dkv-harness add`"
@@ -167,10 +179,10 @@ def _bad_gateway(text: str) -> bytes:
 
 
 def _raise_if_hung_up(accepted: socket.socket) -> None:
-    """Raise ConnectionResetError if the application has closed its end of a connection whose TLS handshake is pending.
+    """Raise ConnectionResetError if the application has closed its connection before the TLS handshake.
 
-    It cannot have sent a request. A long cut leaves thousands of such attempts, whose handshakes would delay the live
-    connections until those time out too.
+    The application cannot have sent a request on it. A long network cut leaves thousands of such abandoned connections.
+    Their handshakes would delay the live connections until those time out too.
     """
     poll = select.poll()
     poll.register(accepted, _HUNG_UP)

@@ -14,9 +14,11 @@ _LABELS = {definition.name: definition.label for definition in APPLICATION_FAULT
 
 
 class Fault(msgspec.Struct):
-    """A fault of an application's links to ``nodes``. If that is None, it is on all nodes, also those that join later.
+    """A fault on the connections between an application and ``nodes``.
 
-    ``kind`` is the name of its definition. The faults of blocks add up, whereas a command replaces earlier commands.
+    If ``nodes`` is None, the fault applies to all nodes, including those that join later. ``kind`` is the name of its
+    ``ApplicationFault``. Faults that are injected for a ``with`` block (``is_block``) accumulate. A fault from a
+    command replaces the faults of the same kind from earlier commands.
     """
 
     id: str
@@ -26,9 +28,9 @@ class Fault(msgspec.Struct):
     delay_s: float = 0.0
     is_block: bool = False
     has_fired: bool = False
-    """Whether it has met any traffic."""
+    """Whether the fault has affected any traffic."""
     is_lost: bool = False
-    """Whether the proxy's process has ended while it had this fault."""
+    """Whether the fault was lost, because the proxy process exited while the fault was active."""
 
     @property
     def label(self) -> str:
@@ -41,7 +43,10 @@ class Fault(msgspec.Struct):
 
 
 def replaced_by(new: Fault, active: Sequence[Fault], members: Sequence[str]) -> tuple[list[Fault], list[Fault]]:
-    """Return the faults that a command's fault replaces, and what remains of them on other nodes."""
+    """Return the ``active`` faults that the fault ``new`` replaces, and the parts of them that stay active.
+
+    A replaced fault stays active on those of its nodes that ``new`` does not cover.
+    """
     replaced = []
     remains = []
     for old in active:
@@ -66,14 +71,17 @@ class LinkFaults:
         return any(fault.kind == kind.name for fault in self.active)
 
     def fire(self, kind: ApplicationFault) -> bool:
-        """Record that the faults of this kind have met traffic, and return whether there are any."""
+        """Mark the active faults of this kind as having affected traffic, and return whether there are any."""
         found = [fault for fault in self.active if fault.kind == kind.name]
         for fault in found:
             fault.has_fired = True
         return bool(found)
 
     def wait_s(self, waited_s: float, trips: int = 1) -> float:
-        """Return how much longer traffic has to wait, which crosses the link ``trips`` times. Infinite during a cut."""
+        """Return how much longer data must be delayed, given that it has already waited for ``waited_s``.
+
+        ``trips`` is the number of times that it crosses the link. The result is infinite while the link is cut.
+        """
         if self.fire(CUT):
             return math.inf
         if not self.fire(SLOW):

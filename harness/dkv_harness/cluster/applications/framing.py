@@ -12,9 +12,9 @@ from enum import Enum
 from typing import NamedTuple
 
 HEAD_BYTES_MAX = 1 << 20
-"""The longest head, or line of a chunked body. A node accepts and sends far less."""
+"""The maximum size of an HTTP message head, or of one line in a chunked body. Nodes accept and send far less."""
 UNTIL_CLOSED = sys.maxsize
-"""The length of a body that ends with its connection."""
+"""The placeholder for the length of an HTTP body that continues until the connection is closed."""
 
 CONTENT_LENGTH = re.compile(rb"(\r\ncontent-length:[ \t]*)(\d{1,18})", re.IGNORECASE)
 _CHUNKED = re.compile(rb"\r\ntransfer-encoding:[ \t]*chunked", re.IGNORECASE)
@@ -23,11 +23,11 @@ _CRLF = b"\r\n"
 
 
 class NotHttp(Exception):
-    """The stream cannot be followed any further."""
+    """Raised if the byte stream cannot be parsed as HTTP any further."""
 
 
 class Piece(NamedTuple):
-    """A whole head, or a part of a body with its framing."""
+    """A piece of an HTTP stream: a whole message head, or a part of a body together with its framing bytes."""
 
     data: bytes
     is_head: bool = False
@@ -40,7 +40,10 @@ class _Next(Enum):
 
 
 class Splitter:
-    """Splits one direction of a connection. A message has a body only if ``expect_body`` follows its head."""
+    """Splits the bytes of one direction of an HTTP connection into message heads and parts of bodies.
+
+    A message is taken to have a body only if the caller calls ``expect_body`` after receiving its head.
+    """
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -54,7 +57,10 @@ class Splitter:
             yield piece
 
     def expect_body(self, head: bytes, default_bytes: int) -> None:
-        """Expect the body that the head just yielded announces, or one of ``default_bytes`` if it announces none."""
+        """Declare that a body follows ``head``, the message head that ``feed`` has just yielded.
+
+        The body is chunked or has a length as the headers say. If they say neither, its length is ``default_bytes``.
+        """
         if _CHUNKED.search(head):
             self._next = _Next.CHUNK_SIZE
         elif length := CONTENT_LENGTH.search(head):
@@ -86,7 +92,9 @@ class Splitter:
             self._next = _Next.TRAILER
 
     def _take_through(self, end: bytes) -> bytes:
-        """Take the bytes up to and including ``end``, or none if it has not arrived."""
+        """Remove and return the buffered bytes up to and including ``end``. Return no bytes if ``end`` has
+        not arrived.
+        """
         if (place := self._buffer.find(end)) >= 0:
             return self._take(place + len(end))
         if len(self._buffer) > HEAD_BYTES_MAX:

@@ -1,7 +1,7 @@
-"""The links between one application and the nodes. The application has a port of its own for each node.
+"""The proxied links between one application and the nodes. The application gets its own port for each node.
 
-It hears only of these ports (``translation``). So it behaves as if it were connected directly, and cannot go around a
-fault. The nodes know nothing of this.
+The module ``translation`` replaces the node addresses in replies with these ports. The application therefore behaves as
+if it were connected directly, and cannot bypass a fault. The nodes are unaware of the proxy.
 """
 
 from __future__ import annotations
@@ -27,11 +27,17 @@ from dkv_harness.errors import Refused
 from dkv_harness.runtime import linux
 
 RETRY_S = 0.02
-"""The least time between two checks of a node's port, and how long accepting rests when no descriptor is left."""
+"""The minimum interval between two checks of whether a node's port is open.
+
+It is also how long the proxy stops accepting connections when it has run out of file descriptors.
+"""
 
 
 class Destination(NamedTuple):
-    """A node to which an application gets a link. A former member has one too, since replies may still name it."""
+    """A node for which an application gets a proxy port.
+
+    Former members get a port too, because replies may still contain their addresses.
+    """
 
     name: str
     address: str
@@ -40,7 +46,7 @@ class Destination(NamedTuple):
 
 
 def destinations(roster: Roster, running: Collection[str]) -> list[Destination]:
-    """Return the former and the present members."""
+    """Return a ``Destination`` for each former and each current member of the cluster."""
     former = [
         Destination(f"n{number}", f"{ports.HOST}:{ports.ports_of(number, roster.offset).rest}")
         for number in range(1, roster.next_number)
@@ -50,10 +56,10 @@ def destinations(roster: Roster, running: Collection[str]) -> list[Destination]:
 
 
 class Links:
-    """The links of the application ``name``. It needs a running event loop. ``run_dir`` has the certificates.
+    """The proxied links from the application ``name`` to all nodes. It needs a running event loop.
 
-    ``look_up`` returns the present nodes, and is called when a reply names an unknown one. It is for an owner that does
-    not hear of joins, and so cannot call ``follow_nodes`` in time.
+    ``run_dir`` has the certificates. ``look_up`` returns the current nodes, and is called when a reply names an unknown
+    node. It is meant for a caller that is not notified when nodes join, and so cannot call ``follow_nodes`` in time.
     """
 
     def __init__(self, name: str, run_dir: RunDir, look_up: Callable[[], Sequence[Destination]] = tuple) -> None:
@@ -61,14 +67,14 @@ class Links:
         self._name = name
         self._run_dir = run_dir
         self._links: dict[str, Link] = {}
-        """By the nodes' own addresses."""
+        """The link to each node, keyed by the node's real address."""
         self._faults: Sequence[Fault] = ()
         self.untranslated = ""
-        """The last address in a reply that was no node's."""
+        """The most recent address in a reply that could not be translated, because it belongs to no known node."""
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The application's address of each member, by name."""
+        """The proxy address through which the application reaches each member, by node name."""
         return {link.node.name: link.address for link in self._links.values() if link.node.is_member}
 
     def follow_nodes(self, nodes: Sequence[Destination]) -> None:
@@ -80,14 +86,17 @@ class Links:
         self.follow_faults(self._faults)
 
     def follow_faults(self, faults: Sequence[Fault]) -> None:
-        """Give the links exactly those of these faults that are the application's."""
+        """Replace the active faults of all links with ``faults``. Faults of other applications are ignored."""
         self._faults = faults
         for link in self._links.values():
             self._give_faults(link)
 
     @contextmanager
     def cut(self) -> Iterator[None]:
-        """Cut all links for the block. This is for an owner that injects no other faults."""
+        """Cut all of the application's links for the duration of the ``with`` block.
+
+        This replaces all active faults, so use it only if no other faults are injected.
+        """
         self.follow_faults([Fault("cut", CUT.name, self._name)])
         try:
             yield
@@ -120,13 +129,14 @@ class Links:
 
 
 class Link:
-    """An application's port for one node.
+    """The proxy port through which one application reaches one node.
 
-    It refuses connections whenever the node does, since a client then knows that its request was not sent. Only a cut
-    hides that, as a real one would.
+    The port refuses connections whenever the node does, because a refusal tells a client that its request was not sent.
+    Only a cut link hides the refusal, as a real network cut would.
 
-    The kernel accepts a connection before the link hears of it, so the link must know in advance whether the node
-    listens. It therefore keeps an idle connection to the node, which a stopping node closes right after its port.
+    The kernel accepts a connection before the proxy is notified of it, so the proxy must know in advance whether the
+    node is listening. It therefore keeps an idle connection to the node. A stopping node closes that connection right
+    after it closes its port.
     """
 
     def __init__(self, node: Destination, run_dir: RunDir, translate: Callable[[str], str]) -> None:
@@ -186,7 +196,10 @@ class Link:
             raise
 
     def _adjust(self) -> None:
-        """Listen or stop listening, and watch the node's port while its process runs."""
+        """Open or close the proxy's listening socket to match the node's state.
+
+        Also make sure that the node's port is monitored while the node's process is running.
+        """
         if self.node.is_running and self._watching is None:
             self._watching = asyncio.create_task(self._watch_port())
         elif not self.node.is_running and self._watching is not None:

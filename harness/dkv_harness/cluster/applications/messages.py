@@ -1,4 +1,4 @@
-"""What the testbed's commands ask of the proxy, through the supervisor, and what it answers."""
+"""The requests that the testbed's commands send to the application proxy via the supervisor, and its replies."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ ANSWER_S = 25.0
 
 
 class Change(msgspec.Struct):
-    """Ends the faults with the ids in ``end``, and begins those in ``begin``, in one step. An empty one only reads.
+    """A request to the proxy: end the faults whose ids are in ``end``, and begin those in ``begin``, in one step.
 
-    ``application`` gets links if it has none yet.
+    An empty request only reads the proxy's state. If ``application`` has no proxy ports yet, they are created.
     """
 
     application: str = ""
@@ -22,14 +22,17 @@ class Change(msgspec.Struct):
 
 
 class Outcome(msgspec.Struct):
-    """The state after a ``Change``."""
+    """The proxy's reply to a ``Change`` request: its state after the change."""
 
     applications: list[str] = []
     addresses: dict[str, str] = {}
-    """Those of the change's application, by the nodes' names."""
+    """The proxy addresses of the application that the request named, by node name."""
     active: list[Fault] = []
     ended: list[Fault] = []
     errors: list[str] = []
-    """The replies that were withheld from the applications of the ended faults, since this was last reported."""
+    """Messages about replies that the proxy withheld because it could not translate an address in them.
+
+    They cover the applications whose faults have just ended, and only the time since the last such report.
+    """
     refusal: str = ""
-    """Why nothing was changed, if so."""
+    """The reason why the proxy refused the request and changed nothing, or "" if it accepted the request."""

@@ -1,7 +1,7 @@
-"""The process that carries the links of all applications of a cluster.
+"""The proxy process, which forwards the traffic between all applications and the nodes of a cluster.
 
-It is a child of the supervisor, and not a part of it, because heavy traffic would delay the timers by which the
-supervisor limits the nodes' CPU use.
+It runs as a separate child of the supervisor, because heavy traffic inside the supervisor would delay the timers that
+limit the nodes' CPU use.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.errors import Refused
 
 APPLICATIONS_MAX = 1_000
-"""Each application keeps three descriptors for each node, until the cluster ends."""
+"""The maximum number of applications. Each keeps three file descriptors per node open until the cluster stops."""
 
 
 class Job(msgspec.Struct):
@@ -29,7 +29,10 @@ class Job(msgspec.Struct):
 
 
 Order = list[Destination] | Change
-"""A message of the supervisor: the present state of the nodes, which gets no answer, or a change."""
+"""A message from the supervisor to the proxy: either the current list of nodes, or a ``Change`` request.
+
+Only a ``Change`` gets a reply.
+"""
 
 
 class Proxy:
@@ -78,7 +81,7 @@ class Proxy:
 
 
 def serve(job: Job, parent: Parent) -> None:
-    """Carry the links until the supervisor closes this process's input."""
+    """Run the proxy until the supervisor closes this process's standard input."""
     import uvloop  # Imported late, because the supervisor imports this module too.
 
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -1,4 +1,4 @@
-"""``Side`` is one of the two sockets of a proxied connection, with what is on its way to that socket."""
+"""``Side`` is one of the two sockets of a proxied connection, with the queue of data to be written to it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ from typing import cast
 from dkv_harness.cluster.applications.faults import LinkFaults
 
 HELD_BYTES_MAX = 4 << 20
-"""How much may be under way to one side before the sender has to wait. It is Linux's limit for a TCP send buffer."""
+"""The maximum number of bytes queued for one socket before the proxy stops reading from the sender.
+
+It equals Linux's limit for a TCP send buffer.
+"""
 _NO_LINGER = struct.pack("ii", 1, 0)
 
 
 class End(Enum):
-    """How a stream ends. A cut or a delay holds that back like data."""
+    """The ways in which a stream can end. A cut or delayed link holds the end back, just as it holds back data."""
 
     EOF = auto()
     """The sender has finished, but still reads."""
@@ -30,10 +33,10 @@ class End(Enum):
 
 
 class Side(asyncio.Protocol):
-    """Reports what its socket receives, and delivers what is sent to it once the link's faults allow.
+    """One socket of a proxied connection. It reports received data, and writes data when the link's faults allow.
 
-    ``on_eof`` returns whether the socket stays open for writing. ``peer`` is the other side, which is not read while
-    too much waits here.
+    ``on_eof`` returns whether the socket stays open for writing. ``peer`` is the connection's other socket. Reading
+    from ``peer`` is paused while too much data is queued for this socket.
     """
 
     peer: Side
@@ -66,7 +69,7 @@ class Side(asyncio.Protocol):
         self.flush()
 
     def flush(self) -> None:
-        """Deliver all that is due. Call this whenever the faults change."""
+        """Write all queued data whose delay has passed to the socket. Call this whenever the link's faults change."""
         self._cancel_timer()
         while self._held and self._transport is not None:
             sent_s, item = self._held[0]

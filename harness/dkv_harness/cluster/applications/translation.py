@@ -1,9 +1,9 @@
-"""Replaces the nodes' addresses in the replies of one connection with those of an application. No I/O.
+"""Replaces the nodes' addresses in the replies of one connection with the application's proxy addresses. No I/O.
 
 Clients learn addresses only from the header ``Location``, and from JSON fields called ``rest``.
 
-Invariant: stored data passes unchanged. In JSON, keys and values are strings with escaped quotes, so they never look
-like a field. Raw values, backups and watches are not ``application/json``.
+Invariant: stored data passes unchanged. In JSON, stored keys and values are strings with escaped quotes, so they never
+look like a field. Raw values, backups and watches are not ``application/json``.
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ _REDIRECT = 307
 
 
 class Untranslatable(Exception):
-    """A reply names an address, ``args[0]``, for which the application has none of its own."""
+    """Raised if a reply contains a node address, ``args[0]``, for which the application has no proxy address."""
 
 
 class ReplyPart(NamedTuple):
-    """Translated bytes of a reply.
+    """A part of a node's reply, with the node addresses in it replaced by proxy addresses.
 
-    ``is_preliminary``: the reply only leads up to the real request. That is so for a redirect, a 100 Continue, and what
-    dkv's clients ask before a write. If those were lost, the write would never reach the leader.
+    ``is_preliminary`` means that the reply only precedes the actual request. That applies to a redirect, a 100
+    Continue, and the replies to the queries that dkv's clients send before a write. If such a reply were dropped, the
+    write would never reach the leader.
     """
 
     data: bytes
@@ -48,7 +49,10 @@ class _Request(NamedTuple):
 
 
 class Translator:
-    """Follows the requests of a connection, and translates its replies. ``translate`` may raise Untranslatable."""
+    """Parses the requests on one connection, and replaces the node addresses in the replies with proxy addresses.
+
+    The function ``translate`` converts one address, and may raise Untranslatable.
+    """
 
     def __init__(self, translate: Callable[[str], str]) -> None:
         self._translate = translate
@@ -57,12 +61,18 @@ class Translator:
         self._unanswered: deque[_Request] = deque()
         self._is_preliminary = False
         self._json_head = b""
-        """The head of the JSON reply that is being collected. It has to wait for the length of the translated body."""
+        """The HTTP head of the JSON reply that is being buffered.
+
+        The head cannot be forwarded until the length of the translated body is known.
+        """
         self._json_bytes = 0
         self._json = bytearray()
 
     def note_sent(self, data: bytes) -> None:
-        """Follow bytes that the application has sent. It is for the node to refuse what is not HTTP."""
+        """Parse bytes that the application has sent, to keep track of its requests.
+
+        Invalid HTTP raises no error here, because rejecting it is left to the node.
+        """
         if self._requests is None:
             return
         try:

@@ -12,23 +12,35 @@ from dkv.runtime import linux
 from dkv_harness.errors import UsageError
 
 PRODUCTION_QUOTA_BYTES = (1 << 30) // 3
-"""The quota that a node takes by default in the 1 GiB of the Kubernetes example. Its memory budget follows from it."""
+"""The storage quota that a node chooses by default with the 1 GiB of memory in the Kubernetes example.
+
+The node derives its memory budget from the quota.
+"""
 
 DELAY_S_MAX = 0.3
-"""The longest round trip or flush. It spans the earth, and still lets an election end within its timeout."""
+"""The maximum simulated network round-trip time or disk flush time.
+
+It is enough for a round trip to the other side of the world, and still lets an election finish within its timeout.
+"""
 
 TRUE_FROM_S = 0.00025
-"""A shorter delay is mostly the time that a process needs to wake up."""
+"""The shortest delay that can be simulated accurately. A shorter one is dominated by a process's wake-up time."""
 
 CPU_MIN = 0.05
 """The smallest CPU limit, in cores. With 0.03, five idle nodes with TLS no longer answered."""
 CPU_MAX = 4
-"""A node can use little more than one core, so a larger number is probably meant as a percentage or as millicores."""
+"""The maximum CPU limit, in cores.
+
+A node can use little more than one core, so a larger number is probably meant as a percentage or as millicores.
+"""
 _CPU_RANGE = f"a share of a core from {CPU_MIN} to {CPU_MAX}, or 0 for no limit"
 
 
 def parse_delay(text: str) -> float:
-    """Parse a round trip or a flush. Raises ValueError, also for a bare 0.2, which may as well mean milliseconds."""
+    """Parse a simulated network round-trip time or disk flush time, such as ``0.5ms``, into seconds.
+
+    Raises ValueError. A number without a unit, such as 0.2, is rejected, because it could mean seconds or milliseconds.
+    """
     delay_s = seconds_in(text, needs_unit=text != "0")
     if not 0 <= delay_s <= DELAY_S_MAX:
         raise ValueError(f"expected a time from 0 to {DELAY_S_MAX * 1000:g}ms, written with its unit, as in 0.5ms")
@@ -36,7 +48,7 @@ def parse_delay(text: str) -> float:
 
 
 def check_delay(name: str, delay_s: object) -> None:
-    """Raise UsageError unless ``delay_s`` is None, or a possible round trip or flush."""
+    """Raise UsageError unless ``delay_s`` is None or a valid simulated delay, from 0 to ``DELAY_S_MAX`` seconds."""
     if delay_s is not None and not (isinstance(delay_s, int | float) and 0 <= delay_s <= DELAY_S_MAX):
         raise UsageError(f"{name} takes a number of seconds from 0 to {DELAY_S_MAX}, not {quoted(delay_s)}")
 
@@ -63,7 +75,10 @@ def _is_cpu_limit(share: object) -> bool:
 
 
 def inexact(*, link_s: float | None = None, flush_s: float | None = None) -> list[str]:
-    """Return warnings that say what this system gives in place of those delays that it cannot make."""
+    """Return warnings if this machine cannot simulate the given link delay or flush delay accurately.
+
+    Each warning says what delay the user gets instead.
+    """
     warnings = []
     if link_s and not linux.has_timers():
         warnings.append(

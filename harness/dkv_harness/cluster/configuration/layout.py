@@ -39,7 +39,7 @@ class Layout:
 
     @property
     def groups_min(self) -> int:
-        """The least number of groups that a cluster of several nodes has once its sharding has finished."""
+        """The minimum number of Raft groups that a cluster of several nodes has once its sharding has finished."""
         return 2 if self.groups in (AUTO, PER_NODE) else int(self.groups or 1)
 
     def groups_for(self, nodes: int) -> int:

@@ -1,7 +1,8 @@
 """Builds a dkv node's command line: the user's ``--node-command``, followed by the testbed's flags.
 
-The last flag wins, also over variables and the settings file. So the testbed leaves out those of its DEFAULTS that the
-user's command sets. It cannot do without its other flags, such as addresses and certificates.
+In dkv, a later flag overrides earlier flags, environment variables and the settings file. The testbed therefore omits a
+flag in ``DEFAULTS`` if the user's command already sets that option. It always passes its other flags, such as addresses
+and certificates, because it depends on them.
 """
 
 from __future__ import annotations
@@ -54,13 +55,16 @@ def command_line(roster: Roster, name: str, home: Home, cwd: Path = Path()) -> l
 
 
 def overridden(roster: Roster) -> list[str]:
-    """Return the settings of the user's command that have no effect, as flags."""
+    """Return the flag names of the settings in the user's ``--node-command`` that the testbed's flags override."""
     ours = _flags(roster, roster.nodes[0], Home("")).keys() - DEFAULTS
     return sorted(ours & _set_by(roster.command, Path()))
 
 
 def _set_by(command: Sequence[str], cwd: Path) -> set[str]:
-    """Return, as flags, what a command sets by flags, by ``env DKV_…=``, or in the settings file that it names."""
+    """Return the names of the dkv options that ``command`` sets, each spelled as a flag.
+
+    An option can be set by a flag, by ``env DKV_…=``, or in the settings file that the command names.
+    """
     words = [part for word in command for part in _words_in(word)]
     names: list[str] = []
     for word, following in zip(words, [*words[1:], ""], strict=True):
@@ -73,7 +77,10 @@ def _set_by(command: Sequence[str], cwd: Path) -> set[str]:
 
 
 def _words_in(word: str) -> list[str]:
-    """Return a word, and its own words if it may be a script, as that of ``sh -c`` is."""
+    """Return a list with the command-line argument ``word``, followed by its shell tokens if it contains a space.
+
+    Such an argument may be a script, like the argument of ``sh -c``.
+    """
     with suppress(ValueError):
         if " " in word:
             return [word, *shlex.split(word)]

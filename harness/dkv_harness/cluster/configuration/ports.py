@@ -33,15 +33,18 @@ from dkv_harness.runtime import linux
 
 HOST = "127.0.0.1"
 OFFSET_STEP = 100
-"""The distance between the offsets of two blocks, which leaves room for the nodes n1 to n99."""
+"""The distance between the port ranges (blocks) of two clusters. It leaves room for the nodes n1 to n99."""
 OFFSET_MAX = 4_800
-"""The offset of the last block. Its ports end at 24,899, 34,899, 44,899 and 49,899, each below the next base."""
+"""The largest port offset of a cluster.
+
+With it, the port ranges end at 24,899, 34,899, 44,899 and 49,899, so that none overlaps the next range.
+"""
 LOW_OFFSET_MAX = 2_600
-"""The offset of the last block whose REST ports lie below 32768."""
+"""The largest port offset at which a cluster's REST ports lie below 32768, where Linux's source ports begin."""
 
 
 class Ports(NamedTuple):
-    """A node's ports, or the bases that they are counted from."""
+    """The ports of one node, or the base numbers to which a cluster's offset and a node's number are added."""
 
     rest: int
     raft: int
@@ -55,7 +58,7 @@ class Ports(NamedTuple):
 LOW = Ports(rest=30_000, raft=17_000, gossip=11_000, gossip_rpc=14_000, fault=20_000)
 HIGH = Ports(rest=30_000, raft=50_000, gossip=40_000, gossip_rpc=45_000, fault=20_000)
 DEFAULT_ADDRESS = f"{HOST}:{LOW.rest + 1}"
-"""The address that ``dkv`` tries if it is given none: that of n1 in the first block."""
+"""The address that the ``dkv`` command uses by default. It is the REST address of n1 at port offset 0."""
 USUAL_EPHEMERAL = range(32_768, 65_536)
 """The range of source ports if the kernel does not report its own. It covers the defaults of Linux and of macOS."""
 
@@ -98,10 +101,10 @@ def ports_of(number: int, offset: int) -> Ports:
 
 
 def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list[int]:
-    """Return the offsets of all blocks in the order in which they are tried. Raises UsageError for a bad ``first``.
+    """Return the offsets of all port ranges (blocks), in the order in which a new cluster tries them.
 
-    A requested block (``first`` above 0) comes first, then those after it, then those before it. Within each of these
-    parts, the blocks for which ``is_safe`` returns True come first.
+    If ``first`` is above 0, that offset comes first, then the higher offsets, then the lower ones. Within each of these
+    parts, the offsets for which ``is_safe`` returns True come first. Raises UsageError if ``first`` is out of range.
     """
     if not 0 <= first <= OFFSET_MAX:
         raise UsageError(f"a port offset is a number from 0 to {OFFSET_MAX}, not {first}")
@@ -132,10 +135,10 @@ def ephemeral_here() -> frozenset[int]:
 
 
 def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -> Held:
-    """Hold the ports of the nodes with these numbers, in the first block in which they are free.
+    """Reserve the ports of the nodes with these numbers, in the first port range (block) in which they are free.
 
-    ``ours`` means that the cluster has claimed its block already, so only the nodes are claimed. Raises Refused if no
-    block is free, and UsageError for a bad offset.
+    ``ours`` means that the cluster has already claimed its block, so only the individual nodes are claimed. Raises
+    Refused if no block is free, and UsageError for an invalid offset.
     """
     wanted = tuple(numbers)
     given_away = ephemeral_here()
@@ -201,9 +204,10 @@ def is_free(port: int) -> bool:
 
 
 def claim(name: int | str) -> Holder | None:
-    """Claim a block (by its offset) or a node, for as long as the returned object is open.
+    """Take a lock that marks a port range or a node's ports as used, so that other clusters avoid them.
 
-    Return None if it is claimed already.
+    ``name`` is the range's offset, or identifies the node. The lock lasts as long as the returned object is open.
+    Return None if the lock is already taken.
     """
     try:
         return linux.bind_abstract(f"dkv-harness/ports/{name}")

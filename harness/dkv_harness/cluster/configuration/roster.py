@@ -115,7 +115,10 @@ def new_roster(
     places: Places = lambda _: HERE,
     **options: Any,
 ) -> Roster:
-    """Return a roster of the nodes n1 to n<count>, in the ports at ``offset``, with these ``NodeOptions``."""
+    """Return a ``Roster`` of the nodes n1 to n<count>, whose ports are shifted by ``offset``.
+
+    ``options`` are fields of ``NodeOptions``.
+    """
     check_count(count)
     empty = Roster(command, (), 1, offset, system=system, **options)
     nodes = tuple(_node(empty, number, offset, places(number)) for number in range(1, count + 1))

@@ -48,7 +48,7 @@ READY = re.compile(r'"event": ?"ready"')
 GOSSIP_KEY_BYTES = 32
 """The size of an AES-256 key, as `serf keygen` makes them."""
 LOG_LINE_BYTES_MAX = 4096
-"""The assumed limit of a log line's mean length. It bounds how much is read for the last lines of a log."""
+"""The assumed upper bound on the mean length of a log line. It limits how much is read to get a log's tail."""
 GITIGNORE = b"# Created by dkv-harness: this folder holds a cluster's secrets and data.\n*\n"
 """The content of the run directory's .gitignore. A file with any other content is the user's."""
 
@@ -71,17 +71,17 @@ class RunDir:
 
     @property
     def acts(self) -> Path:
-        """The record of what was done to the nodes."""
+        """The path of the log of actions performed on the nodes, such as kills and restarts."""
         return self.path / "acts.jsonl"
 
     @property
     def links(self) -> Path:
-        """The record of the links' delays. It exists only while there are any."""
+        """The path of the file that records the injected link delays. It exists only while a delay is active."""
         return self.path / "links.json"
 
     @property
     def gossip_key(self) -> Path:
-        """The file of the key with which the nodes encrypt their gossip, in base64. It exists only if they do."""
+        """The path of the base64 key with which the nodes encrypt gossip. It exists only if gossip is encrypted."""
         return self.path / "gossip.key"
 
     @property
@@ -106,15 +106,19 @@ class RunDir:
 
     @property
     def secret(self) -> Path:
-        """The secret by which the nodes know each other. Only a cluster with ``--production`` has one."""
+        """The path of the shared secret with which the nodes authenticate each other. Only ``--production``
+        creates it.
+        """
         return self.secrets / "secret"
 
     def flood(self, name: str) -> Path:
-        """The file to which a running flood appends."""
+        """The path of the file to which a running flood (background load of costly requests) appends its progress."""
         return self.path / f"flood-{name}.jsonl"
 
     def remove_floods(self) -> None:
-        """Delete the files of all floods, which makes their processes end."""
+        """Delete the progress files of all floods (background load generators). Each flood exits when its
+        file is gone.
+        """
         for path in self.path.glob(self.flood("*").name):
             path.unlink(missing_ok=True)
 
@@ -139,11 +143,15 @@ class RunDir:
         return self.path / "nodes" / name / "stderr.log"
 
     def clock_jump(self, name: str) -> Path:
-        """The seconds by which the node's monotonic clock has jumped since it was last healed, if it has."""
+        """The path of the file that holds the seconds by which the node's monotonic clock jumped since the last
+        ``heal``.
+
+        The file exists only if the clock has jumped.
+        """
         return self.path / "nodes" / name / "clock-jump"
 
     def node_faults(self, name: str) -> Path:
-        """The faults that the disk and clocks of the node's process were last given, if any."""
+        """The path of the file that records the disk and clock faults last injected into the node's process, if any."""
         return self.path / "nodes" / name / "faults.json"
 
     def out(self, name: str) -> Path:
@@ -199,7 +207,10 @@ class RunDir:
             return False
 
     def mask_commands(self) -> None:
-        """Take the secrets out of the nodes' commands, once the cluster is only kept as the record of a run."""
+        """Mask the secrets in the node commands that ``cluster.json`` stores.
+
+        Call this only when the cluster will not be started again, and its directory is kept as the record of a run.
+        """
         with suppress(OSError, HarnessError):
             if roster := self.load():
                 nodes = [replace(node, commands=tuple(map(_masked, node.commands))) for node in roster.nodes]
@@ -260,7 +271,9 @@ class RunDir:
             return []
 
     def why_silent(self, name: str) -> list[str]:
-        """Return a line that blames a full disk for the node's empty log, or an empty list if the disk has room."""
+        """Explain why the node's log is empty: return a one-line message if the disk is full, and else an
+        empty list.
+        """
         place = self.log(name).parent
         if not place.is_dir() or shutil.disk_usage(place).free >= LOG_LINE_BYTES_MAX:
             return []

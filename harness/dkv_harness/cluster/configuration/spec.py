@@ -1,7 +1,8 @@
-"""``ClusterSpec`` describes a cluster to start. ``up``, the fixture, every judged run and ``bench`` pass one on.
+"""``ClusterSpec`` describes a cluster to start. ``up``, the pytest fixture, checked runs and ``bench`` all use it.
 
-Its fields have the names of the commands' parameters and of the fixture's keywords. The roster, a run's manifest and
-the refusals for other systems are all derived from these fields, so a new option is declared only here.
+Its fields are named like the commands' parameters and the fixture's keyword arguments. The stored node list
+(``Roster``), a run's manifest, and the errors for options that other systems do not support are all derived from these
+fields. A new option therefore has to be declared only here.
 """
 
 from __future__ import annotations
@@ -31,12 +32,20 @@ class NodeOptions:
     tls: bool = False
     tokens: bool = False
     production: bool = False
-    """Whether the nodes have the settings of the Kubernetes example, which include the three above."""
+    """Whether the nodes use the settings of the Kubernetes example. It implies ``encrypted``, ``tls`` and
+    ``tokens``.
+    """
     round_trip_s: float | None = None
     flush_s: float | None = None
-    """What is added to a round trip between two nodes, and to a flush. With None, a stopped cluster keeps its own."""
+    """The simulated delays: ``round_trip_s`` for a round trip between two nodes, and ``flush_s`` for a disk flush.
+
+    None means that a stopped cluster keeps its stored value when it is started again.
+    """
     cpu: float | None = None
-    """The share of a core to which each node is limited once it is ready. 0 means no limit, and None is as above."""
+    """The fraction of a CPU core to which each node is limited once it is ready. 0 means no limit.
+
+    None means that a stopped cluster keeps its stored limit when it is started again.
+    """
     layout: Layout = UNSAID
 
     def __post_init__(self) -> None:
@@ -49,23 +58,30 @@ class NodeOptions:
 
     @property
     def conditions(self) -> str:
-        """The conditions in words, as in "production, round trip 1 ms"; "" if there are none."""
+        """A description of the simulated deployment, such as "production, round trip 1 ms", or "" for the defaults."""
         return conditions_in(self.node_options())
 
     def node_options(self) -> dict[str, Any]:
-        """Return these options alone, by name."""
+        """Return the fields of ``NodeOptions`` as a dict, without the fields that a subclass adds."""
         return {each.name: getattr(self, each.name) for each in fields(NodeOptions)}
 
     def switched_on(self) -> dict[str, Any]:
-        """Return the options that were asked for and can also be given to a stopped cluster, such as ``tls``."""
+        """Return the options in ``SWITCHES``, such as ``tls``, that differ from their defaults.
+
+        These options can also be applied to a stopped cluster when it is started again.
+        """
         return {name: getattr(self, name) for name in SWITCHES if getattr(self, name) != getattr(NodeOptions, name)}
 
 
 SWITCHES = tuple(each.name for each in fields(NodeOptions) if each.name not in ("fault_ports", "encrypted", "layout"))
-"""The options that need no rule of their own. The first two others are fixed when a cluster is made."""
+"""The names of the node options that need no special handling, and can be set when a cluster is restarted.
+
+These are all options except ``fault_ports``, ``encrypted`` and ``layout``. The first two of these are fixed when a
+cluster is created.
+"""
 _OF_LAYOUT = tuple(each.name for each in fields(Layout))
 OF_DKV = (*SWITCHES, "encrypted", *_OF_LAYOUT)
-"""The names of the options that mean nothing to another system."""
+"""The names of the options that apply only to dkv, and not to other systems under test."""
 
 
 def flag_of(name: str) -> str:
@@ -78,9 +94,12 @@ class ClusterSpec(NodeOptions):
     """A cluster to start."""
 
     system: Any = DKV
-    """A name for ``systems.registry``, or an adapter's class, whose type is not known down here."""
+    """The system under test: a name in ``systems.registry``, or an adapter class.
+
+    It is annotated as ``Any`` because the adapter type belongs to a higher layer than this module.
+    """
     nodes: int | None = None
-    """None means as many as the run directory has, or else NODES_DEFAULT."""
+    """The number of nodes. None means the number that the run directory already has, or else NODES_DEFAULT."""
     node_command: str | None = None
     port_offset: int = 0
     fault_ports: bool = True
@@ -88,15 +107,21 @@ class ClusterSpec(NodeOptions):
     entry: tuple[str, ...] = ()
     """A command prefix under which every node runs."""
     fuse: bool = False
-    """Whether the nodes' data are on the testbed's FUSE disks. Another system also gets those for faults of disks."""
+    """Whether the nodes store their data on the testbed's FUSE file system, which can inject disk faults.
+
+    A system other than dkv also gets that file system whenever disk faults are requested.
+    """
     writeback_s: float | None = None
-    """The age at which unflushed writes survive a power loss. Infinite means never, and None what the system says."""
+    """The age from which unflushed writes survive a simulated power loss.
+
+    Infinity means that they never survive. None selects the default of the system under test.
+    """
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> ClusterSpec:
-        """Pick the cluster's options by name from those of a command or the fixture. Raises UsageError.
+        """Build a ``ClusterSpec`` from the parameters of a command or of the pytest fixture. Raises UsageError.
 
-        An option that is None keeps its default.
+        Parameters that are not cluster options are ignored. An option that is None keeps its default.
         """
         given = {name: value for name, value in options.items() if value is not None}
         if "layout" not in given:
@@ -110,7 +135,10 @@ class ClusterSpec(NodeOptions):
 
     @property
     def recorded(self) -> dict[str, Any]:
-        """The fields for a run's manifest, under the options' names. The plan has system and size."""
+        """The options to record in a run's manifest, by name.
+
+        The system and the number of nodes are left out, because the run's plan records them.
+        """
         rare = {"zones": self.layout.zones, "encrypted": self.encrypted}
         return {
             "node_command": self.node_command,
@@ -123,7 +151,7 @@ class ClusterSpec(NodeOptions):
         }
 
     def check_fits(self, other_system: str) -> None:
-        """Raise UsageError if an option of dkv was asked of another system."""
+        """Raise UsageError if an option that only dkv supports is set, although the system is ``other_system``."""
         if self.layout not in (ONE_GROUP, UNSAID):
             raise UsageError(f"groups, replicas and zones are for dkv, not for {other_system}")
         if asked := [*self.switched_on(), *(["encrypted"] if self.encrypted else [])]:

@@ -1,1 +1,1 @@
-"""What defines a command or a fault of the testbed, and the definitions of the simple faults. No I/O."""
+"""The classes that describe the testbed's commands and faults, and the definitions of the simple faults. No I/O."""

@@ -35,7 +35,7 @@ class ApplicationFault(Definition):
         return (APPLICATION, *delay), (APPLICATION, SELECTOR, *delay)
 
     def read(self, words: Sequence[str]) -> tuple[str, str, float]:
-        """Split a command's arguments into the application, the selector and the delay. Raises UsageError."""
+        """Parse a fault command's arguments into (application name, node selector, delay). Raises UsageError."""
         application, *others = words
         delay_s = _DELAY.parse(others.pop()) if self.has_delay else 0.0
         return application, others[0] if others else "all", delay_s

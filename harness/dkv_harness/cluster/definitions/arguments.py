@@ -16,13 +16,16 @@ DELAY_S_MAX = 60.0
 JUMP_S_MAX = 86_400.0
 WALL_JUMP_S_MAX = 1e9
 RATE_BYTES_S_MAX = 1e12
-"""The greatest jumps of the two clocks, and the greatest bandwidth, that a node's fault port accepts."""
+"""The limits that a node's fault injection port accepts: for monotonic and wall clock jumps, and for bandwidth."""
 _PREFIXES = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9, "ki": 2**10, "mi": 2**20, "gi": 2**30}
 
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """An argument that is passed on as text. A list of events is checked against ``pattern`` before any node runs."""
+    """The type of a command argument that is passed on as text.
+
+    In a list of scheduled events, such arguments are checked against ``pattern`` before any node is started.
+    """
 
     metavar: str
     pattern: str
@@ -45,13 +48,16 @@ class Quantity:
     allowed: str
 
     def fits(self, text: str) -> bool:
-        """Return True, or raise a UsageError that says how the quantity is written."""
+        """Return True if ``text`` is a valid value. Otherwise raise a UsageError that explains the expected format."""
         self.parse(text)
         return True
 
 
 def parse_duration(text: str, cut: str = "partition") -> float:
-    """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError. ``cut`` is the command to advise for a long one."""
+    """Parse a delay such as ``50ms`` or ``1.5s`` into seconds, or raise UsageError.
+
+    If the delay is too long, the error message suggests the command named by ``cut`` instead.
+    """
     seconds = seconds_in(text, needs_unit=True)  # A bare 50 is more likely meant as milliseconds than as seconds.
     if math.isnan(seconds):
         raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")

@@ -1,6 +1,6 @@
-"""``Definition`` is the one record of a command or fault, which the command line, Locust, pytest and chaos all read.
+"""``Definition`` describes a command or fault once, for the command line, Locust, pytest and chaos runs alike.
 
-``verbs.commands.DEFINITIONS`` has all records, including those of ``simple_faults`` and ``application_faults``.
+``verbs.commands.DEFINITIONS`` has all definitions, including those of ``simple_faults`` and ``application_faults``.
 """
 
 from __future__ import annotations
@@ -37,25 +37,25 @@ class Definition:
     help: str
     needs: Ability | None = None
     arguments: tuple[Form, ...] = ((SELECTOR,),)
-    """The forms that its arguments may take, the shortest first."""
+    """The alternative argument lists that the command accepts, the shortest first."""
     alias: str = ""
-    """An older name of the command and the event."""
+    """An older name of the command. It is still accepted, and the log of actions records the command under it."""
     synonym: str = ""
-    """Another name that users may type. Unlike ``alias``, it is not recorded as the verb."""
+    """Another name that users may type for the command. Unlike ``alias``, it is not used in the log of actions."""
     ended_by: tuple[str, ...] = ()
     """The commands that end the fault, the usual one first."""
     deposes: bool = False
-    """Whether it may take a leader away at once, so that the command line reports the successor."""
+    """Whether the command may immediately take out the leader. If so, the command line reports the new leader."""
     waits: bool = False
-    """Whether it waits for nodes, and so may last longer than an election."""
+    """Whether the command waits for nodes, and so may take longer than an election."""
     clicks: tuple[int, ...] = ()
-    """The numbers of nodes with which the live page may run it."""
+    """The numbers of selected nodes for which the live web page offers this command."""
     absent: Mapping[Interface, str] = field(default_factory=dict)
-    """The interfaces that lack it, each with the reason."""
+    """The interfaces (such as pytest or Locust) that do not offer this command, each with the reason."""
 
     @property
     def verb(self) -> str:
-        """Its name in the record of acts, which keeps the older names."""
+        """The name under which the log of actions records this command: its older name ``alias``, if it has one."""
         return self.alias or self.name
 
     @property

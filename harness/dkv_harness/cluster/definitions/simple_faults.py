@@ -1,5 +1,6 @@
-"""The simple faults, each of which sets one field of an injector. A record here is all that such a fault needs, besides
-its method in ``fixtures/cluster.py``.
+"""Defines the simple faults, each of which sets a single parameter of a link, disk, CPU or clock.
+
+A new simple fault needs only a definition here, and a method in ``fixtures/cluster.py``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dkv_harness.interfaces import Ability
 
 
 class Part(StrEnum):
-    """What a simple fault acts on. Each part has one injector."""
+    """The component that a simple fault affects, such as a link or a disk. Each has its own injection mechanism."""
 
     LINK = "link"
     DISK = "disk"
@@ -28,10 +29,12 @@ class Part(StrEnum):
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class SimpleFault(Definition):
-    """A fault that sets ``field`` of ``part`` to a ``quantity``, or to True if that is None. ``heal`` ends it.
+    """A fault that sets one parameter (``field``) of a component (``part``) until ``heal`` ends it.
 
-    A link's fields are those of ``interfaces.Shape``, and the others those of the fault port. ``done`` is what the
-    command prints, and ``label`` what ``status`` shows. Both are templates with ``{where}`` and ``{value}``.
+    The value is an argument of the type ``quantity``, or True if ``quantity`` is None. For a link, ``field`` is a field
+    of ``interfaces.Shape``. Otherwise it is a field of the request to the node's fault injection port. ``done`` is the
+    message that the command prints, and ``label`` is the text that ``status`` shows. Both are templates with
+    ``{where}`` and ``{value}``.
     """
 
     part: Part
@@ -48,7 +51,10 @@ class SimpleFault(Definition):
 
     @property
     def example_value(self) -> float:
-        """The value in ``example``, which chaos injects unless the fault has a kind that draws one."""
+        """The fault's value in the ``example`` arguments.
+
+        Chaos runs inject this value, unless they have their own kind of this fault that draws a random value.
+        """
         return self.read(self.example.split())[1]
 
     @property
@@ -61,7 +67,10 @@ class SimpleFault(Definition):
         return (words[:-1], self.quantity.parse(words[-1])) if self.quantity else (words, True)
 
     def setting(self, **given: float) -> dict[str, Any]:
-        """Return the field with the value that a test has given by keyword. Raises UsageError if it is out of range."""
+        """Return ``{field: value}`` for the value that a pytest test passed as a keyword argument.
+
+        Raises UsageError if the value is out of range.
+        """
         if self.quantity is None:
             return {self.field: True}
         ((keyword, value),) = given.items()
@@ -70,7 +79,9 @@ class SimpleFault(Definition):
         return {self.field: value}
 
     def text(self, template: str, where: str, value: float) -> str:
-        """Fill in ``done`` or ``label``."""
+        """Fill in ``{where}`` and ``{value}`` in a message template, which is either ``self.done`` or
+        ``self.label``.
+        """
         return template.format(where=where, value=self.quantity.show(value) if self.quantity else "")
 
 

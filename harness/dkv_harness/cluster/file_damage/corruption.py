@@ -59,7 +59,10 @@ def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Dam
 
 
 def _unread_checkpoints(names: Iterable[str]) -> list[str]:
-    """Return the checkpoints that a starting node deletes unread: all but the newest complete one of each group."""
+    """Return the names of the checkpoints that a starting node deletes without reading them.
+
+    These are all except the newest complete checkpoint of each Raft group.
+    """
     oldest_first = sorted(names, key=lambda name: (len(name), name))
     newest = {match[1]: name for name in oldest_first if (match := re.fullmatch(r"checkpoint-(\d+)-\d+", name))}
     return [name for name in oldest_first if name not in newest.values()]

@@ -38,7 +38,7 @@ class DamageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DataFile:
-    """The facts about a file on which the choice depends."""
+    """The properties of a data file that are used to choose which file to damage, and where."""
 
     name: str
     """Its path within the data directory."""

@@ -16,7 +16,7 @@ CORRUPTED = "corrupted"
 
 @dataclass(frozen=True, slots=True)
 class DamageLog:
-    """The summary of a node's events."""
+    """A summary of the events in a node's ``stdout.log`` that concern damaged files."""
 
     is_pending: bool = False
     """Whether the node was damaged, or reported damage, and has not been ready since."""

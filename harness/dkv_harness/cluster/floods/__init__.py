@@ -1,1 +1,1 @@
-"""A *flood* is a busy program that sends costly requests beside the measured load."""
+"""A *flood* is a background client that sends costly requests alongside the measured load."""

@@ -1,7 +1,7 @@
-"""A *flood* is a busy program beside the measured load: it keeps a number of costly requests in flight.
+"""A *flood* is a background client that keeps a number of costly requests in flight alongside the measured load.
 
-``Flood`` controls its process, ``flood_load``, which appends what it gets done to a file in the run directory. The
-process ends when that file is deleted, so that anyone's ``heal`` ends it.
+``Flood`` controls the flood's process (``flood_load``), which appends its progress to a file in the run directory. The
+process exits when that file is deleted, so that a ``heal`` from any process ends the flood.
 """
 
 from __future__ import annotations
@@ -30,14 +30,20 @@ IN_FLIGHT_MAX = 4_096
 START_S = 40.0
 """The timeout for the process to start, and to write the keys that it will read."""
 GRACE_S = 5.0
-"""How long the process may outlive its starter, to delete its file."""
+"""How long the flood's process may keep running after its parent has ended, so that it can delete its file."""
 STALE_S = 30.0
-"""A file that has not grown for so long was left by a flood that was killed together with its starter."""
+"""The time without growth after which a flood's progress file counts as stale.
+
+Such a file is left behind if the flood's process is killed together with its parent.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """What a flood got done in ``seconds``. ``unknown`` counts the failed writes that may have taken effect."""
+    """The request counts of a flood (background load) over a period of ``seconds``.
+
+    ``unknown`` counts the failed writes that may have taken effect.
+    """
 
     kind: str
     in_flight: int
@@ -68,7 +74,7 @@ def parse(text: str) -> tuple[str, int]:
 
 
 def running(run_dir: RunDir) -> tuple[str, ...]:
-    """Describe the floods that are sending, whoever began them, as in ``flood of 64 batches``."""
+    """Describe each running flood (background load), as in ``flood of 64 batches``, whichever process started it."""
     labels = []
     for path in sorted(run_dir.path.glob(run_dir.flood("*-*-*").name)):
         with suppress(FileNotFoundError):  # It has just ended.
@@ -79,7 +85,11 @@ def running(run_dir: RunDir) -> tuple[str, ...]:
 
 
 class Flood:
-    """Starts the process, and waits until it is ready to ``begin`` at the address ``first``. Raises Refused."""
+    """Controls the process of a flood, which is a background load of costly requests.
+
+    The constructor starts the process and waits until it is ready, or raises Refused. After ``begin``, the process
+    sends requests, initially to the address ``first``.
+    """
 
     def __init__(self, run_dir: RunDir, kind: str, in_flight: int, first: str) -> None:
         from dkv_harness.cluster.floods import (
@@ -102,12 +112,12 @@ class Flood:
             raise Refused(f"the client that floods the cluster with requests did not start: {error}") from error
 
     def begin(self) -> None:
-        """Let the process send."""
+        """Tell the flood's process to start sending requests."""
         self.began_s = time.time()
         self._child.send("begin")
 
     def end(self) -> None:
-        """Kill the process, which hangs up on the requests in flight; they count nowhere. Idempotent."""
+        """Kill the flood's process. Requests that are in flight are abandoned and not counted. Idempotent."""
         if self._file.closed:
             return
         self._read()
@@ -117,7 +127,7 @@ class Flood:
         self._path.unlink(missing_ok=True)
 
     def tally(self, from_s: float = 0, to_s: float = math.inf) -> Tally:
-        """Return what the flood has got done between these times."""
+        """Return the counts of the flood's successful and failed requests between ``from_s`` and ``to_s``."""
         self._read()
         ticks = [tick for tick in self._ticks if from_s < tick.at_s <= to_s]
         seconds = max(0.0, min(to_s, self.ended_s, time.time()) - max(from_s, self.began_s))
@@ -128,7 +138,10 @@ class Flood:
         return Tally(self._job.kind, self._job.in_flight, round(seconds, 3), succeeded, per_s, failures, unknown)
 
     def trouble(self) -> str:
-        """Return why a test beside this flood has shown nothing: it died, or no request succeeded. Otherwise ""."""
+        """Return why the flood produced no valid load, or "" if it did.
+
+        Either its process died, or none of its requests succeeded. A test that relied on the flood then proves nothing.
+        """
         whole = self.tally()
         return self._death or ("" if whole.succeeded else str(whole))
 

@@ -1,7 +1,7 @@
-"""The process of a flood (see ``flood``): a ``RoutedLoad`` of costly requests, at the lowest priority.
+"""The process of a flood (see ``flood``): it sends costly requests with a ``RoutedLoad``, at the lowest priority.
 
-It stands for a plain HTTP program without manners. It follows redirects and leaves a node that cannot serve, but
-ignores ``Retry-After``, so the nodes have to protect themselves.
+It simulates a plain HTTP client that never backs off. It follows redirects and switches away from a node that cannot
+serve, but ignores ``Retry-After``, so the nodes have to protect themselves.
 """
 
 from __future__ import annotations
@@ -36,24 +36,32 @@ from dkv_harness.generators.routed_load import Connection, Counts, RoutedLoad
 
 PREFIX = "flood/"
 BATCHES = 64
-"""With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
+"""The number of distinct batch requests that a flood sends.
+
+It equals the default number of requests in flight. So concurrent batches usually share no key, and do not wait for one
+another's locks.
+"""
 BATCH_KEYS = 1_000
 SMALL_BYTES = 100
 VALUES = 16
 LARGE_BYTES = 1_000_000
 BURST_BYTES = 100_000
 ANSWER_S = 10.0
-"""The timeout of a request. It exceeds those of dkv and etcd, so that a node that runs gives its own answer."""
+"""The timeout of a request. It exceeds the timeouts of dkv and etcd, so that a running node answers first."""
 PAUSE_S = 0.05
-"""The pause after a failure. Without it, a closed port would be dialled as fast as the processor allows."""
+"""The pause after a failed request. Without it, connecting to a closed port would be retried in a busy loop."""
 TICK_S = 0.05
 NICENESS = 19
 OVERLOADED = ("BUSY", "TIMEOUT", "HTTP_429")
-"""The failures that are no reason to try another node."""
+"""The error codes that indicate overload. After one of these, the flood keeps sending to the same node."""
 
 
 class Job(msgspec.Struct, frozen=True):
-    """The job of the process. It begins at the address ``first``, and appends its ticks to ``file``."""
+    """The parameters of a flood's process.
+
+    The process sends its first requests to the address ``first``, and appends its progress records (``Tick``) to
+    ``file``.
+    """
 
     kind: str
     in_flight: int
@@ -72,7 +80,10 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[tuple[str, Request]]]:
-    """Return the write that a flood of reads needs first, and the flood's requests, each with a key that it touches."""
+    """Return (setup write, requests) for a flood of this kind. Each request is paired with a key that it touches.
+
+    The setup write creates the data that a flood of reads needs. It is None for a flood that needs no data.
+    """
     rng = random.Random(0)
     folder = f"{PREFIX}{kind}/"
 
@@ -95,7 +106,7 @@ def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[t
 
 
 class FloodLoad(RoutedLoad):
-    """A ``RoutedLoad`` that outlasts faults: it gives up on silent nodes, and goes on at other members."""
+    """A ``RoutedLoad`` that keeps running during faults: it abandons unresponsive nodes and uses other members."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
@@ -106,13 +117,13 @@ class FloodLoad(RoutedLoad):
         self._is_dkv = roster is None or roster.system == "dkv"
         self._filling, requests = requests_of(job.kind, DkvDialect() if self._is_dkv else EtcdDialect())
         self._resting = 0
-        """The senders that wait for the next burst."""
+        """The number of simulated clients that have their reply, and are waiting for the next burst to begin."""
         token = self._credentials.token or ""
         work = [(slot_of(key), replace(request, token=token).encoded(HOST)) for key, request in requests]
         super().__init__(work, [job.first] * SLOTS, self._credentials.context())
 
     def fill(self) -> str:
-        """Write the keys that the flood reads. Return why no node took them within ANSWER_S, or ""."""
+        """Write the keys that the flood will read. Return "", or an error message if that failed for ANSWER_S."""
         if (request := self._filling) is None:
             return ""
         give_up_s = time.monotonic() + ANSWER_S
@@ -131,7 +142,9 @@ class FloodLoad(RoutedLoad):
         return f"its keys could not be written: {why}"
 
     async def run(self, ticks: BinaryIO, ended: asyncio.Event) -> None:
-        """Send, and append to ``ticks``, until ``ended`` is set or that file is deleted."""
+        """Send requests and append progress records to the file ``ticks``, until ``ended`` is set or the file is
+        deleted.
+        """
         self._begin(self._job.in_flight)
         while not ended.is_set() and os.fstat(ticks.fileno()).st_nlink:
             await asyncio.sleep(TICK_S)
@@ -147,7 +160,11 @@ class FloodLoad(RoutedLoad):
         await self.stop()
 
     def _next(self) -> None:
-        """Send a client's next request. In a flood of bursts, all send at once when the last has its answer."""
+        """Send a client's next request.
+
+        In a flood of the kind "bursts", the clients wait until the last of them has its reply, and then all send at
+        once.
+        """
         self._resting += 1
         if self._job.kind != "bursts" or self._resting == self._job.in_flight:
             senders = self._resting
@@ -160,7 +177,9 @@ class FloodLoad(RoutedLoad):
         return [node.rest for node in roster.nodes] if roster else ()
 
     def _is_success(self, status: int, body: bytes) -> bool:
-        """A batch of dkv has the status 200 even if some of its commands have failed."""
+        """Whether a reply reports success. The body is checked too: dkv answers a partly failed batch with
+        status 200.
+        """
         return status == 200 and not (body.startswith(b"[") and b'"error":' in body)
 
     def _failure(self, status: int, body: bytes) -> tuple[str, bool]:
@@ -190,7 +209,10 @@ async def _run_until_input_closes(load: FloodLoad, ticks: BinaryIO, parent: Pare
 
 
 def flood(job: Job, parent: Parent) -> None:
-    """Get ready, say so, and send from the parent's next message on."""
+    """The main function of a flood's process: write the needed keys, report "ready", and then generate the load.
+
+    The load begins when the parent sends its next message.
+    """
     with suppress(ValueError):  # macOS refuses its own hard limit.
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     try:

@@ -1,1 +1,1 @@
-"""Starts programs as child processes that end with their parent: nodes, dkv's command, and the testbed's own."""
+"""Starts child processes that exit with their parent: nodes, the ``dkv`` command, and the testbed's own workers."""

@@ -45,13 +45,17 @@ class Build:
     name: str
     version: str
     command: str | None = None
-    """The shell command that starts a node, or None for this installation's own."""
+    """The shell command that starts a node, or None to use the default command of this installation."""
     python: tuple[str, ...] = ()
     """The command that starts a Python which imports this build, for its command line and its client library."""
 
 
 def this_build(node_command: str | None = None) -> Build:
-    """Return this installation as a build. With ``node_command``, whose version is unknown, ours is still reported."""
+    """Return a ``Build`` for the dkv of this installation.
+
+    If ``node_command`` is given, the version that it starts is unknown, so this installation's version is still
+    reported.
+    """
     return Build("dkv", _version(dkv.BUILD, git()), node_command, tuple(_python_with(Path(dkv.__file__).parents[1])))
 
 
@@ -100,9 +104,9 @@ def _version(version: str, commit: str) -> str:
 
 
 def part(program: Sequence[str]) -> dict[str, Any]:
-    """Return the manifest's fields for a run, or a part of one, that begins now.
+    """Return the manifest fields (start time, commit, command, machine) for a run or a part of a run that begins now.
 
-    The recorded command is ``program`` followed by this process's arguments, without their secrets.
+    The recorded command is ``program`` followed by this process's arguments, with secrets masked.
     """
     return {
         "began": datetime.now(UTC).isoformat(timespec="seconds"),

@@ -1,14 +1,14 @@
-"""``ChildProcess`` runs one function of the testbed in a process of its own, so that neither delays the other.
+"""``ChildProcess`` runs a function of the testbed in a separate process, so that it does not delay its caller.
 
 The function is called as ``work(job, parent)``. The job and all later messages are lines of JSON, on the child's
-standard input and output. What the child prints goes to standard error. A HarnessError of ``work`` is raised in the
-parent as Refused.
+standard input and output. Anything that the child prints goes to standard error. A HarnessError in ``work`` is raised
+in the parent as Refused.
 
-Invariant: a child ends soon after its parent, however the parent ends. A thread of the child watches for that. The
-kernel's parent-death signal would not do: it belongs to the thread that forked, and leaves no time to undo faults.
+Invariant: a child exits soon after its parent, however the parent ends. A thread of the child watches for that. The
+kernel's parent-death signal is unsuitable: it is tied to the thread that forked, and leaves no time to undo faults.
 
-The blocking methods wait in ``select.poll``, so under Locust they let gevent run its other greenlets. Only the
-other methods import asyncio, which would be a fifth of the start of each command and child.
+The blocking methods wait in ``select.poll``, so under Locust they let gevent run its other greenlets. Only the async
+methods import asyncio, because that import would account for a fifth of the startup time of each command and child.
 """
 
 from __future__ import annotations
@@ -36,12 +36,15 @@ START_S = 60.0
 EXIT_S = 5.0
 """How long a child may take to exit once it has closed its output."""
 WATCH_S = 0.5
-"""How often a child looks whether its parent lives. Each look interrupts a load generator for some microseconds."""
+"""The interval at which a child checks that its parent is alive.
+
+Each check interrupts a load generator for some microseconds.
+"""
 READ_BYTES = 1 << 20
 SAID_BYTES_MAX = 2_000
 """How much of a dead child's error output is shown: the end of a traceback."""
 _ERROR = b"!"
-"""Begins a line that has an error's text in place of a message. No JSON begins so."""
+"""The prefix of a line that carries an error text instead of a JSON message. No JSON document begins with it."""
 
 Job = TypeVar("Job")
 Message = TypeVar("Message")
@@ -52,7 +55,10 @@ class ChildLost(HarnessError):
 
 
 def death(name: str, exit_code: int | None, said: bytes = b"") -> str:
-    """Describe the end of a child that was not done. ``said`` is its error output, unless the user has seen that."""
+    """Return the error message for a child process that exited prematurely.
+
+    ``said`` is the child's error output. It is empty if the user has already seen that output.
+    """
     words = said[-SAID_BYTES_MAX:].decode(errors="replace").strip()
     return f"{name} ended {describe_exit(exit_code)}" + (f"; it said: {words}" if words else "")
 
@@ -71,7 +77,7 @@ class _Lines:
         return not self.whole and not self.has_ended
 
     def read(self) -> None:
-        """Take in what has arrived. The descriptor must be readable."""
+        """Read the available bytes and split them into lines. The descriptor must be readable."""
         data = os.read(self.descriptor, READ_BYTES)
         self.has_ended = not data
         self._begun += data
@@ -80,7 +86,7 @@ class _Lines:
             self.whole.extend(map(bytes, lines))
 
     def wait(self, timeout_s: float | None) -> None:
-        """Block until there is a line or the end, for ``timeout_s`` at most."""
+        """Block until a complete line or the end of the input has arrived, for at most ``timeout_s``."""
         give_up_s = None if timeout_s is None else time.monotonic() + timeout_s
         while self.is_awaited and _is_ready(self.descriptor, select.POLLIN, give_up_s):
             self.read()
@@ -146,12 +152,18 @@ class ChildProcess:
         self._write()
 
     def close_input(self) -> None:
-        """Tell the child that no message follows. After much was sent, ``drain`` first."""
+        """Close the child's input, to signal that no more messages follow.
+
+        Messages that are still buffered are discarded, so call ``drain`` first after sending a lot of data.
+        """
         self._unsent.clear()
         self._input.close()
 
     def receive(self, kind: type[Message], timeout_s: float | None = None) -> Message:
-        """Return the next message. Raises Refused with the child's own error, and ChildLost."""
+        """Return the child's next message.
+
+        Raises Refused if the child reports an error, and ChildLost if it has exited or does not answer in time.
+        """
         timeout_s = self._timeout_s(timeout_s)
         give_up_s = None if timeout_s is None else time.monotonic() + timeout_s
         while self._unsent and _is_ready(self._input.fileno(), select.POLLOUT, give_up_s):
@@ -160,7 +172,11 @@ class ChildProcess:
         return self._take(kind, timeout_s)
 
     async def receive_async(self, kind: type[Message], timeout_s: float | None = None) -> Message:
-        """Like ``receive``, on an event loop. After the first message, sending is left to ``drain``."""
+        """The async version of ``receive``.
+
+        It writes buffered outgoing messages only while it waits for the child's first message. After that, the caller
+        must call ``drain``.
+        """
         import asyncio
 
         timeout_s = self._timeout_s(timeout_s)
@@ -245,7 +261,7 @@ async def _until_ready(descriptor: int, add: Callable[..., object], remove: Call
 
 
 class Parent:
-    """The child's end of the pipes."""
+    """The object through which a child process sends messages to its parent, and receives the parent's messages."""
 
     def __init__(self) -> None:
         self._lines = _Lines(0)

@@ -1,4 +1,4 @@
-"""Runs the ``dkv`` command, so that the testbed does an operator's work with an operator's tools."""
+"""Runs the ``dkv`` command, so that the testbed administers a cluster with the same tool as a human operator."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Runs a node as a child process that cannot outlive its parent, with its output going to files.
 
-Signals go only to a child that was not yet reaped, so its process id cannot have been given to another process.
-If that child is a wrapper, they go to the node below it: see ``wrapped_node``. A node's script may also start other
-processes, such as a pipe for the log. Once the node has ended, they get ``LEFTOVER_GRACE_S`` to finish.
+Signals are sent only to a child that was not yet reaped, so its process id cannot have been reused. If that child is a
+wrapper, such as a script, signals go to the node process that it has started: see ``wrapped_node``. Such a script may
+also start other processes, for instance to pipe the log. Once the node has ended, these get ``LEFTOVER_GRACE_S`` to
+finish.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from dkv_harness.cluster.processes.wrapped_node import WrappedNode, pid_in
 from dkv_harness.runtime import linux
 
 SHELL_SIGNAL_BASE = 128
-"""A wrapper exits with this plus the number of the signal that has ended its node. No exit code of dkv is so high."""
+"""A wrapper script whose node was killed by a signal exits with this value plus the signal's number.
+
+None of dkv's own exit codes is this high.
+"""
 POLL_S = 0.05
 """The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
 THROTTLE_PERIOD_S = 0.1
@@ -107,7 +111,10 @@ def _signal_trees(leaders: Sequence[int], number: int) -> None:
 
 
 class Hold(Enum):
-    """A reason for which the supervisor stops a process for a moment. Unlike a pause, it ends by itself."""
+    """A reason for which the supervisor briefly suspends a process with SIGSTOP.
+
+    Unlike a pause that the user requests, such a suspension ends automatically.
+    """
 
     SLOW_CPU = auto()
     CPU_LIMIT = auto()
@@ -134,7 +141,7 @@ class Child:
         self.cpu_share = 1.0
         """The share of the time for which ``throttle`` lets the process run."""
         self.holds: set[Hold] = set()
-        """The process is stopped while it has any of these."""
+        """The current reasons for briefly suspending the process. It stays suspended while this set is not empty."""
         self._held_s = self._held_since_s = 0.0
         self._throttling: asyncio.TimerHandle | None = None
         self._log = log
@@ -157,14 +164,20 @@ class Child:
 
     @property
     def pid(self) -> int | None:
-        """The id of the node's running process, or None. It is a wrapper's until the node below it is found."""
+        """The pid of the node's running process, or None if it is not running.
+
+        If the node is started by a wrapper, this is the wrapper's pid until the node's own process has been found.
+        """
         if self._process is None or not self.running:
             return None
         return (self._wrapped or self._process).pid
 
     @property
     def is_paused(self) -> bool:
-        """Whether the process is stopped by more than a hold. A hold sends one SIGSTOP, so a second is another's."""
+        """Whether the process is paused, as opposed to briefly suspended by the supervisor (a ``Hold``).
+
+        A hold sends exactly one SIGSTOP. So if a second SIGSTOP is pending during a hold, it comes from a pause.
+        """
         if self.pid is None:
             return False
         state = linux.stop_state(self.pid)
@@ -174,7 +187,7 @@ class Child:
 
     @property
     def held_s(self) -> float:
-        """The total time for which holds have stopped the node."""
+        """The total time for which ``hold`` has kept the node's process suspended."""
         return self._held_s + (time.monotonic() - self._held_since_s if self.holds else 0)
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None], lock_file: Path | None = None) -> None:
@@ -249,7 +262,10 @@ class Child:
         return None
 
     def _reap_alone(self, process: subprocess.Popen[bytes]) -> int | None:
-        """Return the child's exit code once it has ended, and what it has left behind is gone or killed."""
+        """Return the child's exit code, or None while the child or a process that it has left behind is still running.
+
+        Leftover processes are killed after their grace period.
+        """
         if not linux.has_ended(process.pid):
             return None
         self.is_ending = True
@@ -269,7 +285,10 @@ class Child:
         return exit_code
 
     def _must_wait_for_leftovers(self, process: subprocess.Popen[bytes]) -> bool:
-        """Whether a child that has ended has left its node behind, or other processes whose grace period still runs."""
+        """Whether the exited child has left processes that must be waited for.
+
+        These are the node itself, if the child was a wrapper, and other processes whose grace period has not expired.
+        """
         if self._search is None:  # The testbed's own command starts no other process.
             return False
         if self._wrapped is not None and self._wrapped.is_alive:
@@ -294,7 +313,7 @@ class Child:
         self._on_end(self)
 
     def signal(self, number: int) -> None:
-        """Send a signal to the process. Do nothing if it has ended. SIGSTOP and SIGCONT replace its holds."""
+        """Send a signal to the process, unless it has ended. SIGSTOP and SIGCONT also cancel all calls of ``hold``."""
         if number in (signal.SIGSTOP, signal.SIGCONT):
             self._end_holds()
         if self._together:
@@ -316,7 +335,7 @@ class Child:
             _signal_group(child_pid, number)  # The group may have been paused before the node was known.
 
     def hold(self, reason: Hold) -> None:
-        """Stop the process until ``release`` has ended this hold and all others."""
+        """Suspend the process for ``reason``. It continues once ``release`` has been called for every active reason."""
         if not self.holds:
             self.signal(signal.SIGSTOP)
             self._held_since_s = time.monotonic()

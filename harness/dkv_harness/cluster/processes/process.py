@@ -1,4 +1,4 @@
-"""How the testbed starts its programs: their command, their environment, and their end with their parent."""
+"""Helpers for starting the testbed's child processes: their command line, environment, and exit with the parent."""
 
 from __future__ import annotations
 

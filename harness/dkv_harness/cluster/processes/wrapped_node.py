@@ -22,7 +22,10 @@ def pid_in(lock_file: Path) -> int | None:
 
 
 class WrappedNode:
-    """A node that is not our child. psutil knows its start time, and so never signals a process that reuses its pid."""
+    """A node process that was started by a wrapper command, and so is not a direct child of this process.
+
+    psutil remembers the process's start time, and so never signals another process that reuses the pid.
+    """
 
     def __init__(self, pid: int) -> None:
         import psutil  # Imported late: it takes 60 ms, and most clusters have no wrapper.
@@ -43,7 +46,10 @@ class WrappedNode:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it may still hold its files and ports. A zombie does until its last other thread has ended."""
+        """Whether the node's process may still hold its files and ports.
+
+        A zombie process counts as alive until all its other threads have ended.
+        """
         import psutil
 
         process = self._process

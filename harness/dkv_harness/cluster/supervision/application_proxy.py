@@ -1,4 +1,4 @@
-"""``ApplicationProxy`` is the supervisor's end of the process that carries the links of applications."""
+"""``ApplicationProxy`` is the supervisor's handle on the proxy process between users' applications and the nodes."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from dkv_harness.cluster.processes.child_process import ChildProcess
 
 
 class ApplicationProxy:
-    """Starts the process. Changes and outcomes are passed on as JSON documents.
+    """Starts the proxy process between applications and nodes, and forwards requests and replies as JSON documents.
 
-    If the process ends, its faults are lost. They stay listed as such until a change ends them, so that the user hears
-    of it. ``lost`` are those of an earlier process.
+    If the process exits, its active faults are lost. They stay listed as lost until a request ends them, so that the
+    user learns of it. ``lost`` has the faults that an earlier proxy process has lost.
     """
 
     def __init__(self, run_dir: RunDir, lost: Sequence[dict[str, Any]] = ()) -> None:
@@ -32,7 +32,9 @@ class ApplicationProxy:
 
     @property
     def faults(self) -> list[dict[str, Any]]:
-        """The faults after the last change. They are kept here so that no status has to wait for a busy proxy."""
+        """The proxy's faults as of the last change. They are cached so that a status query never waits for a busy
+        proxy.
+        """
         if self.is_running:
             return self._faults
         return [{**fault, "is_lost": True} for fault in self._faults]
@@ -41,7 +43,7 @@ class ApplicationProxy:
         self._child.send(destinations(roster, running))
 
     async def change(self, change: dict[str, Any]) -> dict[str, Any]:
-        """Return the outcome of a change. Raises ChildLost."""
+        """Send a change of faults to the proxy process, and return its reply. Raises ChildLost."""
         async with self._asking:
             if self.is_running:
                 outcome = await self._ask(change)

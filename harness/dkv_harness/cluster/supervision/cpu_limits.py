@@ -21,20 +21,26 @@ from dkv_harness.cluster.processes.node_process import Child, Hold
 from dkv_harness.runtime import linux
 
 LIMITER = "signals"
-"""The name under which runs record this mechanism. Up to 0.13 it was a cgroup's quota, which gave other latencies."""
+"""The name under which runs record this way of limiting CPU use.
+
+Versions up to 0.13 used a cgroup quota instead, which gave different latencies.
+"""
 TICK_S = 0.005
-"""The least time between two checks, and so about how long a busy node runs at a time."""
+"""The minimum interval between two checks of CPU use. It is roughly how long a busy node runs at a stretch."""
 SAVED_S = 0.1
-"""A node can save up its share of this much time for a burst. It is the default period of a container's quota."""
+"""The burst allowance: a node can accumulate unused CPU time up to its share of this period.
+
+It equals the default period of a container's CPU quota.
+"""
 POLL_S = 0.02
 """The interval at which a starting node's output is read, and so about how long a ready node runs without a limit."""
 
 
 @dataclass(slots=True)
 class Budget:
-    """A token bucket of CPU time. ``cpu_s`` is the process's total CPU time at ``at_s``. Pure.
+    """A token bucket of CPU time. ``cpu_s`` is the process's total CPU time at ``at_s``. No I/O.
 
-    A debt is carried over in full, so the mean use stays exact when a check comes late.
+    Overuse is carried over in full, so the mean CPU use stays exact even if a check comes late.
     """
 
     at_s: float
@@ -49,7 +55,10 @@ class Budget:
         self.cpu_s = cpu_s
 
     def steady_s(self, share: float) -> float:
-        """Return for how long the budget cannot change its sign, if the process uses one core at most."""
+        """Return the minimum time until the CPU budget can run out or, if it is overdrawn, become positive again.
+
+        It assumes that the process uses at most one core.
+        """
         if self.left_s >= 0:
             return self.left_s
         return -self.left_s / share if share else math.inf
@@ -80,13 +89,16 @@ class CpuLimits:
             self._waits[child] = asyncio.create_task(self._apply(child))
 
     def change(self, share: float, children: list[Child]) -> None:
-        """Give all nodes another share."""
+        """Change the CPU limit of all nodes to ``share`` of a core."""
         self._share = share
         for child in children:
             self.apply_when_ready(child)
 
     def forgive(self, child: Child) -> None:
-        """Cancel the debt of a node that is being paused. Otherwise the end of that debt could end the pause."""
+        """Reset the CPU budget of a node that is being paused, cancelling any overuse.
+
+        Otherwise the limiter could resume the node once the budget has recovered, and so end the pause.
+        """
         if child in self._budgets and child.pid is not None:
             self._budgets[child] = Budget(time.monotonic(), linux.process_cpu_s(child.pid), self._share * SAVED_S)
 
@@ -105,7 +117,9 @@ class CpuLimits:
                 self._tick()
 
     def _tick(self) -> None:
-        """Check all nodes, and again when the first may have to be stopped or resumed."""
+        """Check the CPU use of all nodes, and schedule the next check for when a node may next need stopping or
+        resuming.
+        """
         self._timer = None
         self._budgets = {child: budget for child, budget in self._budgets.items() if child.running}
         waits_s = [self._check(child, budget) for child, budget in self._budgets.items()]

@@ -38,15 +38,18 @@ GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
 FOUNDER_POLL_S = 0.05
 FOUNDER_LEAD_S = 0.7
-"""The longest head start of the first node of a new cluster. Until it is ready, the other nodes could only wait.
+"""The maximum head start that the first node of a new cluster gets before the other nodes are started.
 
-A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
-about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
+Until the first node is ready, the others could only wait. A node needs 0.7 s of CPU time to start. With five nodes on
+two cores, this head start brings the first write to about 2 s (2.4 s with a head start of 0.5 s). It does not delay the
+last node, which becomes a voter at 4.7 s.
 """
 JOINING_MAX = 8
 JOINING_S = 5.0
-"""Of a new cluster of dkv, only ``JOINING_MAX`` nodes start at a time, or they would starve the leader that admits
-them. The next one waits for ``JOINING_S`` at most.
+"""Limits on starting the nodes of a new dkv cluster: at most ``JOINING_MAX`` nodes start at the same time.
+
+More would take the CPU from the leader, which has to admit them. The next node waits at most ``JOINING_S`` for its
+turn.
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
@@ -179,7 +182,10 @@ class Supervisor:
         }
 
     async def _applications(self, request: Request) -> Request:
-        """Pass ``change`` on to the applications' proxy. The first application starts that process."""
+        """Forward ``request["change"]`` to the proxy between applications and nodes, and return the proxy's reply.
+
+        The proxy process is started when the first application needs it.
+        """
         is_running = self._proxy is not None and self._proxy.is_running
         if not is_running and request["change"]["application"] and not self._is_going_down:
             self._start_proxy()
@@ -370,7 +376,10 @@ class Supervisor:
         }
 
     def _least_run_share(self, child: Child) -> float:
-        """Return the least share of the time for which a node may run. Only at 1 is a stopped process a paused one."""
+        """Return a lower bound on the fraction of the time for which throttling and the CPU limit let the node run.
+
+        If the result is below 1, a process that is stopped by SIGSTOP may just be throttled, and need not be paused.
+        """
         limit = self._cpu_limits.share_of(child)
         if limit is None or child.is_paused:
             return child.cpu_share

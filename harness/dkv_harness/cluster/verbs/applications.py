@@ -14,7 +14,10 @@ from dkv_harness.errors import Refused
 
 
 def inject(cluster: Cluster, definition: ApplicationFault, *words: str) -> list[str]:
-    """Inject a fault in place of earlier ones of its kind on these links. ``words`` are the command's arguments."""
+    """Inject a fault between an application and nodes, replacing earlier faults of the same kind on those links.
+
+    ``words`` are the command's arguments. Return messages for the user.
+    """
     run_dir = cluster.run_dir
     fault, nodes = choose(cluster, definition, *definition.read(words))
     ends_a_delay = definition.has_delay and not fault.delay_s
@@ -32,7 +35,10 @@ def inject(cluster: Cluster, definition: ApplicationFault, *words: str) -> list[
 def choose(
     cluster: Cluster, definition: ApplicationFault, application: str, selector: str, delay_s: float
 ) -> tuple[Fault, tuple[str, ...]]:
-    """Return a fault that has yet to be injected, and the present members that it is on. Raises HarnessError."""
+    """Build a fault between an application and the selected nodes, without injecting it.
+
+    Return the fault and the names of the current members that it applies to. Raises HarnessError.
+    """
     applications.check_name(application)
     known = applications.change(cluster.run_dir, Change()).applications
     if application not in known:

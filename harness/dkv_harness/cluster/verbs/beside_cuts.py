@@ -1,4 +1,4 @@
-"""What a change of members or of the leader has to do while links are cut."""
+"""The extra steps that a membership change or a leadership transfer needs while links are cut."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from dkv_harness.errors import Undecided
 
 
 def wait_for_majority_leader(cluster: Cluster) -> None:
-    """Wait until the node that leads in the highest term reaches a majority. One that is cut off notices that late.
+    """If links are cut, wait until the leader of the highest term can reach a majority of the nodes.
 
-    It also returns if there is no such leader after an election's time. The change then fails with its own message.
+    A leader that is cut off takes a while to notice that. The function also returns if there is no such leader after
+    ``ELECTION_S``. The caller's command then fails with its own error message.
     """
     if cuts := cluster.operator.links.current().impassable:
         with suppress(Undecided):
@@ -24,7 +25,11 @@ def wait_for_majority_leader(cluster: Cluster) -> None:
 
 @contextmanager
 def keeping_isolations(cluster: Cluster) -> Iterator[None]:
-    """Cut the isolated nodes off from the node that joins in this block: at their end first, and then also at its."""
+    """Extend existing isolations to the node that joins the cluster during the ``with`` block.
+
+    Before the block, the links to the new node are cut at the isolated nodes. After the block, they are also cut at the
+    new node.
+    """
     roster = cluster.run_dir.load()
     if roster is None or not _isolated(cluster, roster.names):
         yield
@@ -44,7 +49,7 @@ def _cut_off(cluster: Cluster, members: Sequence[str], joiner: str) -> None:
 
 
 def _isolated(cluster: Cluster, members: Sequence[str]) -> list[str]:
-    """Return the members that ``isolate`` has cut off, and of whose links none has been healed since."""
+    """Return the members that the command ``isolate`` has cut off, and whose links are all still cut."""
     asked: set[str] = set()
     for act in acts.read(cluster.run_dir, 0):
         if act.verb == "isolate":

@@ -20,7 +20,10 @@ from dkv_harness.interfaces import Ability
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class Action(Definition):
-    """A command that has a function of its own. ``run`` takes the cluster and the arguments, and returns sentences."""
+    """The definition of a command that is implemented by its own function, ``run``.
+
+    ``run`` takes the cluster and the command's arguments, and returns messages for the user.
+    """
 
     run: Callable[..., list[str]]
 
@@ -191,8 +194,7 @@ CHANGES = (
     _members(
         "transfer",
         "n2",
-        "Transfer leadership to another node. NAME may be a role, such as follower. "
-        "The default is the best follower.",
+        "Transfer leadership to another node. NAME may be a role, such as follower. The default is the best follower.",
         arguments=((), (NAME_OR_ROLE,)),
         run=lambda cluster, name=None: membership.transfer(cluster, name),
         clicks=(1,),
@@ -207,16 +209,19 @@ CHANGES = (
 )
 DEFINITIONS = (*PROCESSES, *FAULTS, *APPLICATION_FAULTS, *CHANGES)
 BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, *definition.other_names)}
-"""Each definition under its name and under its other names."""
+"""Maps every name of a command or fault, including aliases and synonyms, to its definition."""
 
 
 def offered(interface: Interface, among: tuple[Definition, ...] = DEFINITIONS) -> list[Definition]:
-    """Return the definitions that an interface has."""
+    """Return the definitions of the commands that are available through ``interface``, such as pytest or Locust."""
     return [definition for definition in among if interface not in definition.absent]
 
 
 def carry_out(cluster: Cluster, command: Command, name: str, *words: Any) -> list[str]:
-    """Run ``name`` to its end, and return sentences for the user. Its acts go to ``command``. Raises HarnessError."""
+    """Run the command ``name`` with the arguments ``words`` to completion, and return messages for the user.
+
+    The basic actions that it performs are recorded in ``command.acts``. Raises HarnessError.
+    """
     definition = BY_NAME[name]
     token = current_command.set(command)
     try:

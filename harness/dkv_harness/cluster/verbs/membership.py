@@ -24,13 +24,17 @@ from dkv_harness.survey.gossip import described
 from dkv_harness.survey.survey import Member, Survey
 
 CHANGE_S = 30.0
-"""The timeout for a change of members, counted from the last progress of the data that it copies. A ``timeout_s`` that
-the caller gives is not extended.
+"""The default timeout for a membership change. It restarts whenever the copying of data makes progress.
+
+A ``timeout_s`` that the caller passes explicitly is not extended in this way.
 """
 PROGRESS_S = 0.5
 """How often the progress of a removal is polled."""
 ANSWER_S = 2.0
-"""How much longer than the node's own timeout we wait, so that the node itself says what it was waiting for."""
+"""The margin by which the client's timeout exceeds the node's timeout for a request.
+
+The node therefore times out first, and its reply says what it was waiting for.
+"""
 
 
 LEADER_CHANGED = (307, 503)
@@ -84,10 +88,10 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
 
 
 def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> list[str]:
-    """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
+    """Have the leader remove a node, running or not. Then stop its process and drop it from the testbed's roster.
 
-    A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
-    A leader cannot remove itself, so one that a role has selected hands over first.
+    A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped. A leader
+    cannot remove itself. So if ``selector`` is a role that selects the leader, the leadership is transferred first.
     """
     survey = cluster.survey_for("leader", selector)
     name = cluster.choose_one(selector, survey).name
@@ -111,7 +115,9 @@ def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> l
 
 
 def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) -> list[str]:
-    """Hand the leadership to the node with this name or role, or to the follower that has applied most."""
+    """Transfer the leadership to the node with the name or role ``name``, or by default to the most advanced
+    follower.
+    """
     survey = cluster.survey_for("leader")
     leader = _leader(survey)
     target = cluster.choose_one(name, survey, avoids_leader=True) if name else _best_follower(survey, leader)
@@ -135,9 +141,10 @@ def _deadline(timeout_s: float | None, *nodes: str) -> CatchUpDeadline:
 def _request_removal(
     cluster: Cluster, name: str, asked: Member, method: str, path: str, deadline: CatchUpDeadline
 ) -> Reply | None:
-    """Like ``_call``, but ask again after a timeout or a change of leader, while the replicas of ``name`` keep moving.
+    """Send the request that removes the node ``name`` to the node ``asked``, and return the reply.
 
-    A node that leaves is asked itself, and finds the leader on its own.
+    The request is retried after a timeout or a change of leader, as long as the node's replicas are still being moved
+    away. If ``asked`` is the leaving node itself, retries go to it again, and it finds the leader on its own.
     """
     what = f"the replicas of {name} to move"
 
@@ -166,7 +173,10 @@ def _request_removal(
 
 
 def _leader_other_than(cluster: Cluster, name: str) -> Member:
-    """Wait for a leader. A node that is being removed may win the election, but cannot remove itself."""
+    """Wait for a leader other than ``name``, the node that is being removed, and return that leader.
+
+    A leader cannot remove itself. So if ``name`` wins the election, the leadership is transferred away from it.
+    """
     survey = cluster.wait(lambda now: now.leader is not None, CHANGE_S, f"a leader to finish the removal of {name}")
     if _leader(survey).name == name:
         transfer(cluster, None)

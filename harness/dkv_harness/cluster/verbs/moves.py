@@ -23,9 +23,12 @@ MOVES = f"{shards.PATH}/moves"
 MOVE_S = 30.0
 """The timeout for a move. A new replica first catches up, perhaps by a snapshot."""
 ANSWER_S = 2.0
-"""How much longer than the node's own timeout we wait, so that the node itself reports an unfinished move."""
+"""The margin by which the client's timeout exceeds the node's, so that the node itself reports an unfinished move."""
 SETTLE_S = 120.0
-"""The timeout for the groups to settle, counted from the last progress of a new replica."""
+"""The timeout for all moves of slots, replicas and leaders to finish.
+
+It restarts whenever a new replica makes progress in catching up.
+"""
 
 
 def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
@@ -43,7 +46,7 @@ def move_replica(cluster: Cluster, group: int, source: str, target: str) -> list
 
 
 def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
-    """Move a group's leadership to ``name``, or else to the follower that has applied most."""
+    """Move a Raft group's leadership to the node ``name``, or by default to the follower with most applied entries."""
     survey, _ = _require_sharded(cluster, group)
     its = survey.groups[group]
     able = [
@@ -132,9 +135,9 @@ def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -
 
 
 def after_change(cluster: Cluster) -> list[str]:
-    """Wait until the groups have settled after a change of members, and return sentences for the user.
+    """After a membership change, wait until the Raft groups are rebalanced, and return messages for the user.
 
-    If a node does not answer, return at once, because the groups may then never settle.
+    If a node does not answer, return at once, because the rebalancing may then never finish.
     """
     began = time.monotonic()
     survey = cluster.survey()

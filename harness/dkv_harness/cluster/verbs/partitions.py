@@ -37,7 +37,7 @@ def current_faults(run_dir: RunDir) -> Broken:
 def faults_in(
     run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[str, Any], of_applications: Iterable[Fault] = ()
 ) -> Broken:
-    """Return the active faults, given the supervisor's facts about the nodes and their fault ports' answers."""
+    """Return the active faults, given the supervisor's node records and the replies of the fault injection ports."""
     broken = replace(
         FaultPorts(lambda: nodes, run_dir).faults_in(states),
         floods=flood.running(run_dir),
@@ -51,7 +51,10 @@ def faults_in(
 def survey_with_faults(
     cluster: Cluster, *, detailed: bool = False, kept: KeptConnections | None = None
 ) -> tuple[Survey, Broken]:
-    """Return a survey that takes impassable links and removed nodes into account, and the active faults."""
+    """Return the cluster's status and its active faults.
+
+    The status also records which links pass no messages, and which nodes were removed from the cluster.
+    """
     survey = cluster.survey(detailed=detailed, kept=kept)
     broken = current_faults(cluster.run_dir)
     survey = replace(survey, cuts=broken.impassable)
@@ -92,7 +95,7 @@ def _add_cuts(operator: Operator, verb: str, names: Iterable[str], hit: frozense
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
-    """Heal the direction from ``source`` to ``target``."""
+    """Remove the faults of the link from ``source`` to ``target``, in that direction only."""
     directed = _directed(cluster, source, target)
     with cluster.operator.changing_faults():
         now = cluster.operator.links.current()
@@ -120,7 +123,11 @@ def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
 def _shape(
     operator: Operator, fault: SimpleFault, sides: list[list[str]], nodes: Sequence[str], value: float
 ) -> list[str]:
-    """Set the fault's field on the links between two sides, or on all links of one. 0 resets the field."""
+    """Set a link fault, such as a delay, to ``value``. The value 0 removes the fault.
+
+    If ``sides`` has two lists of nodes, the fault applies to the links between them. If it has one list, the fault
+    applies to all links of those nodes.
+    """
     hit = links.both_ways(*sides) if len(sides) == 2 else links.around(sides[0], nodes)
     setting: dict[str, Any] = {fault.field: value or getattr(Shape(), fault.field)}
     now = operator.links.current()
@@ -167,7 +174,10 @@ def _remaining_faults(cluster: Cluster) -> list[str]:
 
 
 def _link_ends(cluster: Cluster, selectors: Sequence[str], survey: Survey) -> list[list[str]]:
-    """Any member's links can have a fault, but those of a node that is not running carry nothing."""
+    """Resolve the selectors for the two ends of a link fault into node names.
+
+    Any member can be selected. Running nodes are preferred, because the links of a stopped node carry no traffic.
+    """
     return cluster.choose_sides(selectors, lambda _: True, survey, [survey.running])
 
 

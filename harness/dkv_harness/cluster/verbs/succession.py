@@ -1,7 +1,8 @@
-"""Follows the leaders of a cluster through a command, so that ``kill leader`` can name the successor.
+"""Tracks a cluster's leaders during a command, so that ``kill leader`` can report the new leader.
 
-``Succession`` decides, from surveys and their times. ``following`` takes the surveys. The events of a load test do not
-come here: their users measure the outage, and waiting would move the next event.
+``following`` polls the cluster's status, and ``Succession`` derives the leader changes from these polls and their
+times. The scheduled events of a load test do not use this module: its simulated users measure the outage, and waiting
+for a leader would delay the next event.
 """
 
 from __future__ import annotations
@@ -23,16 +24,18 @@ from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Survey, electing
 
 SUCCESSOR_S = 5.0
-"""How long a command waits for a successor. dkv notices a silent leader within 1.2 s, and etcd within 2 s."""
+"""How long a command waits for a new leader. dkv detects an unresponsive leader within 1.2 s, etcd within 2 s."""
 POLL_PER_NODE_S = 0.005
-"""The pause between two surveys, for each node. It is the precision of the reported time."""
+"""The interval between two status polls, per node of the cluster. It limits the precision of the reported outage."""
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The signals after which a leader still leads for a moment, while it hands over."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A group's new leader. The group was without one for some part of the time from ``since_s`` to ``until_s``."""
+    """A change of leader in one Raft group. The group had no leader for some time between ``since_s`` and
+    ``until_s``.
+    """
 
     group: int
     leader: str
@@ -42,21 +45,24 @@ class Change:
 
 
 class Succession:
-    """The changes of leader that a series of surveys shows. It does no I/O."""
+    """Derives the changes of leader from successive polls of the cluster's status. It does no I/O."""
 
     def __init__(self) -> None:
         self._groups: dict[int, Survey] = {}
         self._led_s: dict[int, float] = {}
-        """For each group, when the last survey began that found a leader."""
+        """For each Raft group, the start time of the last status poll that found a leader."""
         self._changes: list[Change] = []
         self._ending: set[str] = set()
 
     def expect_end(self, names: Iterable[str]) -> None:
-        """Note that these nodes were told to end. A group that one of them leads still awaits its successor."""
+        """Record that these nodes were signalled to exit.
+
+        A Raft group that one of them still leads counts as waiting for a new leader.
+        """
         self._ending.update(names)
 
     def see(self, survey: Survey, began_s: float, ended_s: float) -> None:
-        """Take in the next survey, which was taken between these two times."""
+        """Process the next poll of the cluster's status, which ran from ``began_s`` to ``ended_s``."""
         groups = survey.owners or {HOME: survey}
         for number, its in groups.items():
             if its.leader is None:
@@ -68,18 +74,25 @@ class Succession:
 
     @property
     def is_pending(self) -> bool:
-        """Whether a group's leader is ending, or a group has none but a majority that runs and is not cut apart."""
+        """Whether some Raft group is about to get a new leader.
+
+        That is the case if its leader is exiting. It is also the case if it has no leader, but a majority of its nodes
+        is running and connected.
+        """
         return any(
             its.leader.name in self._ending if its.leader else electing(its) and (not its.cuts or its.can_lose >= 0)
             for its in self._groups.values()
         )
 
     def leaderless_s(self, acted_s: float) -> float | None:
-        """Return the longest that a group can have been without a leader since ``acted_s``; None without a change."""
+        """Return an upper bound on how long any Raft group was without a leader after the time ``acted_s``.
+
+        Return None if no leader has changed since then.
+        """
         return max((change.until_s - max(change.since_s, acted_s) for change in self._since(acted_s)), default=None)
 
     def sentences(self, acted_s: float) -> list[str]:
-        """Name the leaders that have taken over since ``acted_s``, and say how long there was none."""
+        """Return messages that name the leaders elected since ``acted_s``, and say how long there was no leader."""
         if self.is_pending:
             return [f"no new leader was elected within {SUCCESSOR_S:g} s"]
         if (gap_s := self.leaderless_s(acted_s)) is None:
@@ -102,17 +115,18 @@ class Succession:
 
 @contextmanager
 def following(cluster: Cluster, *, meanwhile: bool) -> Iterator[Succession]:
-    """Survey the cluster before the block, and after it while an election is pending, for SUCCESSOR_S at most.
+    """Track the changes of leader that the ``with`` block causes, by polling the cluster's status.
 
-    With ``meanwhile`` a thread also surveys it during the block. That is not for ``pause``, where a survey under way
-    would wait for the frozen node.
+    The status is polled once before the block. After the block, it is polled while an election is pending, for at most
+    SUCCESSOR_S. With ``meanwhile``, a thread also polls during the block. Do not use that for ``pause``, because a poll
+    in progress would wait for the frozen node.
     """
     succession = Succession()
     is_done = threading.Event()
     kept = KeptConnections()
 
     def look() -> float:
-        """Take one survey, and return the pause before the next."""
+        """Poll the cluster's status once, and return how long to wait before the next poll."""
         began_s = time.time()
         survey, _ = partitions.survey_with_faults(cluster, kept=kept)
         succession.see(survey, began_s, time.time())

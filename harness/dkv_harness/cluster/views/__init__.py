@@ -1,1 +1,1 @@
-"""The tables and sentences in which the subcommands describe a cluster."""
+"""The tables and messages with which the subcommands display a cluster's status."""

@@ -17,10 +17,10 @@ NONE = "–"
 
 
 class NodeRow(msgspec.Struct, frozen=True):
-    """The facts in one node's row.
+    """The data of one node's row in the status table.
 
-    ``state`` is that of its process, and ``gossip`` is how the other nodes see it. If the node has no status, ``term``
-    is None and the indexes ``commit`` and ``applied`` mean nothing.
+    ``state`` is the state of the node's process, and ``gossip`` is how the other nodes see it. If the node did not
+    report a status, ``term`` is None, and the log indexes ``commit`` and ``applied`` are meaningless.
     """
 
     name: str

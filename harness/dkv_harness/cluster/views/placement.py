@@ -117,7 +117,7 @@ def lines(shown: Placement, nodes: Iterable[str]) -> list[str]:
 
 
 def legend(shown: Placement) -> str:
-    """Return the summary, and an explanation of the symbols that are in use."""
+    """Return the line below the table of Raft groups: its summary, and the meaning of each symbol that it uses."""
     used = {seat for row in shown.groups for seat in row.seats.values()}
     return " · ".join(
         [shown.summary, ", ".join(f"{symbol} {seat}" for seat, symbol in SYMBOLS.items() if seat in used)]

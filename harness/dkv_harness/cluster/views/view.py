@@ -48,7 +48,7 @@ PROGRESS_VARIABLE = "DKV_HARNESS_PROGRESS"
 """``ui`` sets this environment variable for its commands, so that they print their progress with ``-o json``."""
 PROMOTE = "promote"
 DECISIONS = 3
-"""How many of the leader's automatic changes of members are shown. `-o json` has all that the leader remembers."""
+"""How many of the leader's automatic membership changes are shown. ``-o json`` lists all that the leader keeps."""
 _COLUMNS = ("name", "state", "role", "gossip", "term", "commit", "applied", "lag", "pid", "memory", "cpu", "url")
 _NARROW = (
     ("name", "state", "role", "gossip", "term", "lag", "address"),
@@ -68,7 +68,9 @@ class View:
     def done(
         self, sentences: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
     ) -> None:
-        """Print the ``sentences``, which say what a command did, and then the cluster's state if it is given."""
+        """Print the messages in ``sentences``, which say what a command did, and then the status ``survey``
+        if given.
+        """
         if self.as_json:
             state = _state(survey, broken) if survey is not None else {}
             self.line({"ok": True, "done": list(sentences), **fields, **state})
@@ -79,7 +81,7 @@ class View:
             self.survey(survey, broken)
 
     def survey(self, survey: Survey, broken: Broken | None = None) -> None:
-        """Print the headline, the active faults, and a row for each node."""
+        """Print the cluster's status: a summary line, the active faults, and a table row for each node."""
         if self.as_json:
             self.line(_state(survey, broken))
             return
@@ -113,7 +115,7 @@ class View:
             print(f"dkv-harness: {error}", file=sys.stderr)
 
     def say(self, sentence: str) -> None:
-        """Print one sentence, or with ``-o json`` an event that has it."""
+        """Print one message. With ``-o json``, print it as the JSON object ``{"event": message}``."""
         if self.as_json:
             self.line({"event": sentence})
         else:
@@ -199,7 +201,10 @@ def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
 
 
 def _autopilot_lines(survey: Survey) -> list[str]:
-    """Describe the autopilot's last decisions, except promotions, which are routine."""
+    """Describe the latest decisions of the leader's autopilot, which changes the membership automatically.
+
+    Promotions to voter are left out, because they are routine.
+    """
     latest = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
     return [
         f"autopilot: {d.get('decision')} {d.get('member')} ({d.get('at')}), because {d.get('reason')}" for d in latest

@@ -49,7 +49,8 @@ _ENTRY = struct.Struct("=QQII")
 class Request:
     """One FUSE request, with the id ``number``.
 
-    ``node`` is the FUSE node id of the file concerned. If ``body`` holds a name, it is that of the name's folder.
+    ``node`` is the FUSE node id of the file concerned. If ``body`` holds a file name, ``node`` is the id of the folder
+    that contains that name.
     """
 
     number: int
@@ -74,7 +75,7 @@ class _Node:
 
     handle: int
     key: tuple[int, int]
-    """The number of power losses before the file's first lookup, and its inode number."""
+    """Identifies the file: the number of simulated power losses before its first lookup, and its inode number."""
     lookups: int = 0
 
 

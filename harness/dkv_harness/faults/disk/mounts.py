@@ -1,6 +1,6 @@
 """A ``Mount`` is the testbed's handle on one node's FUSE disk: it starts the disk's process, and sends it faults.
 
-``obstacle`` says why a machine cannot have such disks. Every call here blocks.
+The function ``obstacle`` returns the reason why FUSE disks do not work on this machine. All calls in this module block.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dkv_harness.runtime import linux
 from dkv_harness.runtime.awake_clock import is_heard
 
 ANSWER_S = 30.0
-"""How long the disk's process may take to start, or to roll back a full undo log, on a busy machine."""
+"""The timeout for the FUSE server process to start, or to roll back a full undo log, on a busy machine."""
 REPLY_BYTES_MAX = 1 << 16
 LOG = "disk.log"
 """The log of the disk's process, beside the data directory. It stays empty unless that process fails."""
@@ -63,9 +63,10 @@ class Mount:
         return (self._log.read_text(errors="replace").strip().splitlines() or ["its process has ended"])[-1]
 
     def set_faults(self, faults: Mapping[str, Any]) -> None:
-        """Replace the disk's faults by these, written in the fault port's format. If its power was cut, restore it.
+        """Replace the disk's faults with ``faults``, and restore its power if it was cut.
 
-        The disk always tracks unflushed writes, so it ignores "volatile". Writes are torn by ``cut_power``.
+        ``faults`` has the format of a request to dkv's fault injection port. The keys "volatile" and "torn" are
+        ignored: this disk always tracks unflushed writes, and ``cut_power`` decides whether writes are torn.
         """
         known = Faults(**{key: faults[key] for key in faults.keys() - {"volatile", "torn"}})
         self._ask("set_faults", faults=asdict(known))

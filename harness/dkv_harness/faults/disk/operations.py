@@ -1,10 +1,12 @@
-"""``Disk`` implements the file system's operations: it passes each on to a real folder, and records how to undo it.
+"""``Disk`` implements the FUSE file operations: it applies each to a real folder, and records how to undo it.
 
-So the real folder always holds what the node sees, and the testbed reads and damages it there. Nothing is ever flushed
-to the real disk: only the undo log, ``Unflushed``, says what is durable. Owners, modes and times are durable at once.
+The real folder therefore always holds what the node sees, and the testbed reads and damages the files there. Nothing is
+ever flushed to the real disk. Only the undo log, ``Unflushed``, determines what counts as durable. Changes of owners,
+modes and times are durable at once.
 
-Names are given as paths, which begin with a slash, and files as descriptors. An operation that raises OSError has
-changed nothing. Only flushes and the testbed's calls may come from other threads than the one that serves the node.
+Names are passed as paths that begin with a slash, and files as descriptors. An operation that raises OSError has
+changed nothing. All operations must come from the thread that serves the node, except for flushes and the testbed's own
+calls.
 """
 
 from __future__ import annotations
@@ -40,10 +42,16 @@ Owner = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """The faults that a disk has, named as at dkv's own fault port. Reads and removals always work."""
+    """The active faults of a simulated disk. The field names are those of dkv's fault injection port.
+
+    Reads and removals always work.
+    """
 
     full: bool = False
-    """Every write and every new name fails with ENOSPC. So does overwriting, as on a copy-on-write file system."""
+    """Whether the disk is full: every write and every creation of a file name fails with ENOSPC.
+
+    Overwriting fails too, as on a copy-on-write file system.
+    """
     io_error: bool = False
     """Writes, truncations, new names, renames and flushes fail with EIO. A flush that fails has flushed nothing."""
     fsync_delay_s: float = 0.0
@@ -51,9 +59,9 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The report of a power loss: how many writes and changes of names it undid, and how many files it tore.
+    """The report of a simulated power loss: how many writes and name changes were undone, and how many files were torn.
 
-    A *change of names* is a creation, removal or rename. A *torn* file keeps a part of its unflushed changes.
+    A *name change* is the creation, removal or renaming of a file. A *torn* file keeps a part of its unflushed changes.
     """
 
     writes: int
@@ -62,7 +70,7 @@ class Loss:
     is_used: bool
     """Whether anything was ever written to this disk. If not, the program keeps its data elsewhere, or has none."""
     kept_names: int = 0
-    """How many unflushed changes of names survived the power loss."""
+    """How many unflushed creations, removals and renames survived the power loss."""
     files: Sequence[str] = ()
     """A description of what each of the first FILES_TOLD_MAX files lost, and then the count of the remaining files."""
 
@@ -222,7 +230,9 @@ class Disk:
             self._release_undo_data(self._log.flush(os.fstat(descriptor).st_ino, self.path_of(descriptor) or ""))
 
     def _delay_flush(self) -> None:
-        """Wait for the injected delay. After a change of the faults, wait for the new delay instead."""
+        """Wait for the injected flush delay. If the faults change meanwhile, start waiting for the new delay
+        instead.
+        """
         faults = self._faults
         self._lock.wait_for(lambda: self._faults is not faults or not self._has_power, faults.fsync_delay_s)
         if self._faults is not faults and self._has_power:
@@ -285,7 +295,10 @@ class Disk:
         return self._inode(os.path.dirname(path))
 
     def _admit(self, *, needs_room: bool) -> None:
-        """Raise the OSError with which a change fails under the current faults, if there is one."""
+        """Raise the OSError that the injected faults cause for a modifying operation, if any.
+
+        ``needs_room`` says that the operation needs free space, and so fails on a full disk.
+        """
         if not self._has_power:
             raise error_of(errno.EIO)
         if self._faults.io_error or (self._faults.full and needs_room):
@@ -364,9 +377,9 @@ class Disk:
 
 
 def _in_words(lost: Lost, paths: dict[int, str | None]) -> list[str]:
-    """Describe what each file has lost, for ``Loss.files``.
+    """Describe, for ``Loss.files``, what each file has lost in a simulated power loss.
 
-    ``paths`` has the path of each file with unflushed writes by inode, or None for a file that is gone for good.
+    ``paths`` maps the inode of each file with unflushed writes to its path, or to None if the file no longer exists.
     """
     losses: dict[str, Counter[str]] = {}
     for write in reversed(lost.writes):

@@ -39,7 +39,10 @@ NAMESPACE_ADVICE = (
 
 
 class Server:
-    """Mounts a disk over ``data``, and serves the kernel and the testbed. Raises OSError if it cannot mount."""
+    """Mounts a simulated disk over ``data``, and answers the kernel's FUSE requests and the testbed's commands.
+
+    Raises OSError if it cannot mount.
+    """
 
     def __init__(self, data: Path, namespace: MountNamespace, device: int) -> None:
         self._aside = data.with_name(REMOVED)
@@ -65,9 +68,10 @@ class Server:
             self._end_after(flush.result)
 
     def _end_after(self, work: Callable[[], None]) -> NoReturn:
-        """Run ``work``, then kill the node and exit.
+        """Run ``work``, then kill the node and exit this process.
 
-        If ``work`` fails because of a bug, the testbed thus finds the disk's process gone, and does not blame the node.
+        If ``work`` fails because of a bug, the testbed sees that the disk's process is gone, and so does not blame the
+        node.
         """
         try:
             work()

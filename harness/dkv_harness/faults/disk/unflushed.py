@@ -26,14 +26,15 @@ if TYPE_CHECKING:
 SECTOR_BYTES = 512
 LOG_BYTES_MAX = 64 << 20
 ENTRY_BYTES = 256
-"""The size that each entry counts towards LOG_BYTES_MAX, besides its old data.
+"""The fixed size that each entry of the undo log counts towards LOG_BYTES_MAX, in addition to its saved data.
 
-Appends have no old data, so this is what bounds their number. A full log of them is undone within a few seconds.
+An append overwrites no data, so only this size limits the number of appends. A log that is full of appends can be
+undone within a few seconds.
 """
 FILES_MAX = 256
 """The limit on files with unflushed writes, because the disk keeps a descriptor open for each."""
 NAMES_MAX = 1000
-"""The limit on unflushed changes of names, because each flush scans them."""
+"""The maximum number of unflushed creations, removals and renames. It is limited because each flush scans them."""
 
 Extent = tuple[int, bytes]
 """A piece of a file: its offset and its bytes."""
@@ -53,7 +54,7 @@ class Write:
 
     @property
     def tears(self) -> range:
-        """The offsets at which this write can be torn: the sector boundaries inside it."""
+        """The offsets at which a power loss can cut this write short: the sector boundaries inside it."""
         return range((self.written.start // SECTOR_BYTES + 1) * SECTOR_BYTES, self.written.stop, SECTOR_BYTES)
 
     def rest(self, tear: int) -> Write:
@@ -70,7 +71,7 @@ class NameChange:
     old: str | None
     new: str | None
     flushed_by: frozenset[int]
-    """The inodes whose flush makes the change durable: its folders, and the file that has the new name."""
+    """The inodes for which a flush makes this change durable: the affected folders, and the file with the new name."""
     kept: str | None = None
     """The path at which the disk keeps the removed or replaced file, until this change is durable."""
     is_exchange: bool = False
@@ -88,7 +89,10 @@ class NameChange:
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """The files and changes of names that have just become durable, so that the disk can release their undo data."""
+    """The files and the name changes (creations, removals, renames) that have just become durable.
+
+    The disk can release the data that it kept to undo them.
+    """
 
     files: Sequence[int] = ()
     names: Sequence[NameChange] = ()
@@ -103,12 +107,15 @@ class Lost:
     torn: int
     """How many files keep a part of their unflushed changes."""
     kept_names: Sequence[NameChange] = ()
-    """The unflushed changes of names that survive."""
+    """The unflushed creations, removals and renames that survive the power loss."""
 
 
 @dataclass
 class Unflushed:
-    """The changes that are not durable yet. The bounds are fields so that tests can lower them."""
+    """The undo log of a simulated disk: the changes that are not durable yet.
+
+    Its size limits are fields, so that tests can lower them.
+    """
 
     bytes_max: int = LOG_BYTES_MAX
     files_max: int = FILES_MAX
@@ -161,10 +168,10 @@ class Unflushed:
         return durable
 
     def lose(self, tearing: random.Random | None = None) -> Lost:
-        """Empty the log for a power loss, and return what to undo.
+        """Simulate a power loss: empty the undo log, and return the changes that the disk must undo.
 
-        With ``tearing``, each file that can be torn keeps its changes up to a random place, which lies within a write
-        or after a truncation. A random number of the oldest changes of names are kept too.
+        With ``tearing``, each file that can be torn keeps its changes up to a random point, which lies within a write
+        or after a truncation. A random number of the oldest creations, removals and renames are kept too.
         """
         writes: list[Write] = []
         torn = 0
@@ -181,8 +188,9 @@ class Unflushed:
         return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
-        """Remove and return the changes of names that ``is_flushed`` selects, with the earlier ones they depend on.
+        """Remove from the undo log the name changes that ``is_flushed`` selects, and return them.
 
+        A name change is a creation, removal or rename. Earlier changes on which the selected ones depend are included.
         Changes whose paths are unrelated commute, so those that stay in the log can still be undone, newest first.
         """
         if not any(map(is_flushed, self._names)):

@@ -1,1 +1,3 @@
-"""The means by which faults reach running nodes: the kernel's network, a packet relay, libfaketime, dkv's hooks."""
+"""The mechanisms that inject faults into running nodes: the kernel's network, a packet relay, libfaketime, and dkv's
+built-in fault hooks.
+"""

@@ -10,13 +10,17 @@ from dkv_harness.cluster.access.fault_ports import FaultPorts
 from dkv_harness.cluster.configuration.rundir import RunDir
 
 TORN = b"a flush of a torn write is delayed"
-"""What a node logs as it stalls with a torn write on its disk. Its fault port cannot answer then."""
+"""The log message that a node writes when it stalls in a flush, with a partly written (torn) write on its disk.
+
+The log is used because the node's fault injection port cannot answer during the stall.
+"""
 
 
 class DkvHooks:
-    """The ``FaultHooks`` of dkv. A request that fails raises HarnessError.
+    """Implements ``FaultHooks`` through dkv's fault injection ports. A request that fails raises HarnessError.
 
-    Invariant: ``arm`` (see ``Supervised.arm``) is called before a kill point is sent, so that the exit is no crash.
+    Invariant: before a node is told to kill itself at some point in its code, ``arm`` (see ``Supervised.arm``) is
+    called, so that the exit is not reported as a crash.
     """
 
     def __init__(self, ports: FaultPorts, arm: Callable[[str, str], None], run_dir: RunDir) -> None:

@@ -72,9 +72,10 @@ def obstacle() -> str | None:
 
 
 class FakeClocks:
-    """A ``faults.world.Clocks`` that uses libfaketime. Close it when the nodes have ended.
+    """Implements ``faults.world.Clocks`` with libfaketime. Close it when the nodes have exited.
 
-    ``which`` is WALL or MONOTONIC; the wall clock moves along with a monotonic one. Raises Refused without the library.
+    ``which`` is the clock to change, WALL or MONOTONIC. A change of the monotonic clock moves the wall clock too.
+    Raises Refused if libfaketime is not installed.
     """
 
     def __init__(self, which: str) -> None:
@@ -126,9 +127,9 @@ class FakeClocks:
             self._stepping = asyncio.create_task(self._step())
 
     async def state(self, name: str) -> Mapping[str, Any]:
-        """Return the state of the node's clock, or {} if the node has not read its offset since the last change.
+        """Return the state of the node's clock, or {} if the node has not read its offset file since the last change.
 
-        A Go program never reads it.
+        A Go program never reads that file.
         """
         if self._was_read(name):
             self._has_read.add(name)

@@ -151,7 +151,10 @@ def obstacle() -> str | None:
 
 
 def enter_namespace(command: Sequence[str]) -> NoReturn:
-    """Replace this process with ``command`` in a new namespace. Raises Refused if there is an ``obstacle``."""
+    """Replace this process with ``command``, running in a new network namespace.
+
+    Raises Refused if network namespaces do not work on this machine (see ``obstacle``).
+    """
     if (reason := obstacle()) is not None:
         raise Refused(reason)
     flags = next(flags for flags in _ways_in() if _try(flags) is None)
@@ -221,22 +224,25 @@ __all__ = ["KernelNetwork", "enter_namespace", "is_inside", "obstacle"]
 HUB = "10.0.0.254"
 POLLS_MAX = 30
 POLL_S = 0.01
-"""How many times a probe datagram is polled for (POLLS_MAX), and the pause between polls (POLL_S).
+"""How many times to check whether a test datagram has arrived (POLLS_MAX), and the pause between checks (POLL_S).
 
-It crosses two veths in microseconds; the rest of the time is for a busy machine.
+The datagram crosses two virtual Ethernet links in microseconds. The rest of the time is a margin for a busy machine.
 """
 TOKEN_BYTES = 8
 RELAY_TABLE = 100
 """The number of the routing table that routes all packets to the relay."""
 RELAY_PRIORITY = 100
 LOCAL_PRIORITY = 1000
-"""The priorities of the routing rules for the relay and for the hub's own addresses.
+"""The priorities of two routing rules: the rule for the packet relay, and the rule for the testbed's own addresses.
 
-By default the rule for the hub's own addresses comes first, so packets for clients would never be relayed.
+By default the rule for local addresses comes first, so packets to the clients would never pass through the relay.
 """
 MTU_BYTES = 1500
 RELAYED_MTU_BYTES = 65_000
-"""Where all traffic between nodes passes the relay, packets are as large as on loopback, since each costs it time."""
+"""The MTU that is used if all traffic between nodes passes through the packet relay.
+
+It is about as large as on loopback, because every packet costs the relay time.
+"""
 CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
@@ -246,11 +252,12 @@ class KernelNetwork:
     name = "kernel"
 
     def __init__(self, *, for_this_thread: bool = False, base_delay_s: float = 0.0) -> None:
-        """Make the current namespace the hub. Every link between nodes has ``base_delay_s``, and shapes add to that.
+        """Set up the current network namespace as the *hub*, which routes between the nodes' namespaces.
 
-        Raises Refused unless the process was started by ``enter_namespace``, so that the machine's own network is never
-        changed. With ``for_this_thread`` the hub is instead a new namespace, which this thread and the threads that it
-        starts never leave.
+        Every link between nodes has the delay ``base_delay_s``, and injected delays add to that. Raises Refused unless
+        the process was started by ``enter_namespace``, so that the machine's own network is never changed. With
+        ``for_this_thread``, the hub is instead a new namespace, in which this thread and the threads that it starts
+        stay for good.
         """
         if for_this_thread:
             _leave_for_a_hub()
@@ -276,7 +283,10 @@ class KernelNetwork:
         return {name: f"10.0.0.{name.removeprefix('n')}" for name in self._networks}
 
     def place(self, number: int) -> Place:
-        """Return where node ``number`` runs: in a namespace connected to the hub, which is created on first use."""
+        """Return the address and command prefix with which node ``number`` runs in its own network namespace.
+
+        The namespace is created and connected to the testbed's namespace on first use.
+        """
         name = f"n{number}"
         if name not in self._networks:
             self._networks[name] = new_network()
@@ -316,10 +326,10 @@ class KernelNetwork:
         return Broken(self._cuts, self._shapes)
 
     def set_links(self, wanted: Broken) -> list[str]:
-        """Cut and shape exactly these links. Raises Refused.
+        """Replace all link faults with ``wanted``. Raises Refused.
 
-        Cuts take one run of ``nft`` (about 10 ms) however many they are. Shapes apply to packets, so TCP resends lost
-        ones and restores their order.
+        Applying the cuts takes one run of ``nft`` (about 10 ms), however many there are. Delay, loss and the like apply
+        to packets, so TCP resends lost packets and restores their order.
         """
         if any(shape.messages for shape in wanted.shapes.values()):
             raise NotImplementedError(
@@ -377,7 +387,7 @@ class KernelNetwork:
         return f"iif hub-{source} to {address}" + (f" ipproto tcp sport {CLIENT_PORTS}" if target == CLIENTS else "")
 
     def effects(self, link: Link) -> int:
-        """How many packets of this link were late, lost or doubled so far."""
+        """Return how many packets of this link the relay has delayed, dropped or duplicated so far."""
         return self._relay.effects[self._pair(link)] if self._relay else 0
 
     async def dropped(self, links: Iterable[Link]) -> dict[Link, int]:

@@ -68,7 +68,10 @@ PACKET_BYTES_MAX = 1 << 16
 PACKETS_MAX = 50_000
 """The limit on packets in flight, which is 75 MB of the usual size. Further ones are dropped."""
 WAKE_S = 0.00008
-"""A packet leaves this much early. It is about the time that the relay needs to wake up twice."""
+"""How much earlier than its due time the relay sends a packet.
+
+This compensates for the relay's own latency, which is about the time that it needs to wake up twice.
+"""
 IDLE_S = 0.1
 """How often an idle relay checks whether it was closed."""
 
@@ -102,7 +105,7 @@ class Relay:
             os.close(self._device)
             raise Refused(f"no tun device can be made: {error.strerror}") from error
         self.effects: Counter[Pair] = Counter()
-        """How many packets of each link were late, lost or doubled."""
+        """For each link, how many packets were delayed, dropped or duplicated."""
         self._lines: Mapping[Pair, Line] = {}
         self._waiting: list[tuple[float, int, bytes]] = []
         """A heap of the packets in flight, as (arrival time, sequence number, packet)."""
@@ -113,7 +116,10 @@ class Relay:
         self._thread.start()
 
     def shape(self, shapes: Mapping[Pair, Shape]) -> None:
-        """Shape exactly these pairs from now on. Packets in flight keep their arrival times."""
+        """Replace the link faults (delay, loss and so on) with ``shapes``, which is keyed by (source, target) address.
+
+        Packets in flight keep their arrival times.
+        """
         kept = {pair: line for pair, line in self._lines.items() if line.shape == shapes.get(pair)}
         self._lines = {pair: kept.get(pair) or Line(shape) for pair, shape in shapes.items()}
 

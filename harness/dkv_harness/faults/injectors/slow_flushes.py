@@ -1,10 +1,10 @@
 """Runs any program with a delay before each of its flushes, without root: ``slow_flushes SECONDS PROGRAM...``.
 
-A seccomp filter makes the kernel hold ``fsync`` and ``fdatasync``, and tell a second process, which lets each call go
-on when it is due (see seccomp_unotify(2)). Unlike FUSE, this leaves reads and writes as fast as they are. A program
-that flushes in another way, as by ``O_DSYNC``, is not delayed.
+A seccomp filter makes the kernel suspend each ``fsync`` and ``fdatasync``, and notify a helper process. The helper lets
+the call continue after the delay (see seccomp_unotify(2)). Unlike FUSE, this does not slow down reads and writes. A
+program that flushes in another way, such as with ``O_DSYNC``, is not delayed.
 
-The program keeps the process id of this command. The second process ends with the last one that has the filter.
+The program keeps the process id of this command. The helper exits when no process with the filter is left.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _PR_SET_NO_NEW_PRIVS = 38
 _SET_MODE_FILTER = 1
 _NEW_LISTENER = 1 << 3
 _WAIT_KILLABLE_RECV = 1 << 5
-"""With this flag of Linux 5.19, no signal cuts a delay short or makes it begin again."""
+"""A seccomp flag, new in Linux 5.19. It keeps a signal from shortening or restarting the delay of a flush."""
 _LOAD_WORD = 0x20
 _JUMP_IF_EQUAL = 0x15
 _RETURN = 0x06
@@ -54,7 +54,10 @@ _RESPONSE = struct.Struct("Q12xI")
 _CONTINUE = 1
 
 WAKE_S = 0.00008
-"""A call goes on this much early. It is about the time that the two processes need to wake each other."""
+"""How much earlier than its due time a delayed flush is released.
+
+This compensates for the time that the program and the helper process need to wake each other.
+"""
 TRIAL_S = 30.0
 
 
@@ -70,7 +73,10 @@ def obstacle() -> str | None:
 
 
 def _hold_flushes(calls: _Calls) -> int:
-    """Give this process the filter, and return the descriptor that tells of held calls. Raises OSError."""
+    """Install the seccomp filter that suspends this process's flush calls. Raises OSError.
+
+    Return the descriptor on which the kernel reports each suspended call.
+    """
     instructions = (  # Each is an operation, how many to skip if true, how many if false, and an operand.
         (_LOAD_WORD, 0, 0, 0),
         (_JUMP_IF_EQUAL, 2, 0, calls.fsync),
@@ -85,7 +91,9 @@ def _hold_flushes(calls: _Calls) -> int:
 
 
 def _release_when_due(listener: int, delay_s: float) -> None:
-    """Let each held call go on after ``delay_s``. Return when no process has the filter any more."""
+    """Let each suspended flush call continue after ``delay_s``. Return when no process has the seccomp filter
+    any more.
+    """
     held: deque[tuple[float, int]] = deque()
     timer = linux.create_timer()
     poll = select.poll()
@@ -103,9 +111,10 @@ def _release_when_due(listener: int, delay_s: float) -> None:
 
 
 def _start_releaser(delay_s: float) -> socket.socket:
-    """Start the second process, and return the socket at which it awaits the listener.
+    """Start the helper process that releases delayed flushes, and return a socket that is connected to it.
 
-    It is no child of the program, and has its own session, so that it is neither paused nor counted with the program.
+    The helper expects the seccomp listener descriptor on that socket. It is not a child of the program, and has its own
+    session, so that it is not paused or measured along with the program.
     """
     ours, theirs = socket.socketpair()
     if child := os.fork():

@@ -15,9 +15,10 @@ from dkv_harness.interfaces import CLIENTS, Link
 
 
 class SplitNetwork:
-    """A ``LinkInjector`` made of two.
+    """A ``LinkInjector`` that splits the link faults between two mechanisms.
 
-    ``cutter`` cuts all links, and shapes those between clients and nodes. ``shape`` shapes the links between nodes.
+    ``cutter`` applies all cuts, and the delays and losses between clients and nodes. The function ``shape`` applies the
+    delays and losses between nodes.
     """
 
     def __init__(self, cutter: LinkInjector, shape: Callable[[Broken], object]) -> None:
@@ -30,7 +31,10 @@ class SplitNetwork:
         return self._current
 
     def set_links(self, wanted: Broken) -> list[str]:
-        """The nodes are not told if only the cuts change, because a paused node would hold that up."""
+        """Replace all link faults with ``wanted``.
+
+        If only the cuts change, no request is sent to the nodes, because a paused node would delay it.
+        """
         former = self._current
         shapes = wanted.shapes.items()
         self._current = wanted

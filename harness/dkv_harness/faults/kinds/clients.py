@@ -1,7 +1,7 @@
 """Network faults between clients and nodes. Links between nodes still work, so a write can commit and lose its reply.
 
 These faults act on the packets to and from a node's client port. The testbed polls a node's status on that port too, so
-a node that is cut off looks to it like a paused one.
+to the testbed a node that is cut off from clients looks paused.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     import random
 
 CUT_S = (0.8, 3.5)
-"""Range of durations, from below the longest client timeout to above it."""
+"""The range of the fault's duration. It spans from less than the longest client timeout to more than that timeout."""
 
 
 class ClientShaping(Shaping):
@@ -36,7 +36,10 @@ class ClientShaping(Shaping):
 
 
 class CutClients(ClientShaping):
-    """Drops every packet. TCP retransmits a request afterwards, possibly long after its client has given up."""
+    """Drops every packet between the clients and the target nodes.
+
+    TCP retransmits a request when the fault ends, possibly long after its client has given up.
+    """
 
     name = "cut-clients"
     bounds: ClassVar = {"loss": (1.0, 1.0)}
@@ -52,7 +55,7 @@ class DropReplies(CutClients):
 
 
 class DelayClients(ClientShaping):
-    """Delays requests and replies, often by so much that a client times out between the two."""
+    """Delays the clients' requests and replies, often so much that a client times out before its reply arrives."""
 
     name = "delay-clients"
     bounds: ClassVar = {"delay_s": (0.05, 0.8), "jitter_s": (0.0, 0.2)}

@@ -25,10 +25,12 @@ SKEWED_S = (1.0, 8.0)
 HASTE = (2.0, 3.0)
 LATE_S = (0.07, 0.14)
 HASTY_S = (2.0, 4.0)
-"""The ranges from which ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration (HASTY_S).
+"""The ranges from which the fault ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration
+(HASTY_S).
 
-Measured by so fast a clock, a request that takes two link delays exceeds a short client deadline (0.3 s), and it
-completes soon after. The leader still hears from a majority within 1.2 s by its own clock, so it does not step down.
+On the leader's fast clock, a request that takes two link delays exceeds a short client deadline (0.3 s), although it
+completes soon afterwards. The leader still receives replies from a majority within 1.2 s on its own clock, so it does
+not step down.
 """
 
 
@@ -101,9 +103,10 @@ class HastyLeader(ClockRate):
         return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
-        """Count the fault as using up all spare voters, so that a plan never overlaps two of them.
+        """Return ``cluster.spare``: the fault counts as taking out as many voters as the cluster can afford to lose.
 
-        Their delays would add up, and together with several fast clocks that would prevent every election.
+        A plan therefore never overlaps two of these faults. Their delays would add up, and together with several fast
+        clocks that would prevent every election.
         """
         return cluster.spare
 

@@ -24,32 +24,43 @@ if TYPE_CHECKING:
 
 DOWN_S = (0.2, 1.0)
 STOPPED_SHARE = 0.25
-"""The share of these faults that stop their nodes gracefully. A graceful stop leaves different files than a kill."""
+"""The fraction of file corruption faults that stop the node gracefully instead of killing it.
+
+A graceful stop leaves different files than a kill.
+"""
 UNDECIDED_S = 5.0
-"""How long after its fault has ended a node's removal may still take effect, if the request got no reply. A node that
-is still a voter after that is assumed to remain one.
+"""How long after the end of a membership fault an unanswered request to remove a node may still take effect.
+
+A node that is still a voter after that time is assumed to remain one.
 """
 SPARE_S = UNDECIDED_S + 1.0
 POLL_S = 0.2
-"""SPARE_S is how long ``victims`` waits until every Raft group can spare a voter, since a membership change may be
-under way or have an unknown outcome. POLL_S is the poll interval during that wait.
+"""The timeout (SPARE_S) and poll interval (POLL_S) for ``victims`` to wait until a node may be damaged.
+
+That requires that every Raft group can afford to lose a voter. The wait is needed because a membership change may be
+under way or have an unknown outcome.
 """
 SEGMENT = "segment-"
 CHECKPOINT = "checkpoint"
 PREFERRED_FILES = (SEGMENT, CHECKPOINT, "journal")
-"""dkv's types of file, which a budget damages in turn. Left to chance, most damage would hit the journal."""
+"""The types of dkv's data files. ``chaos --budget`` damages each type in turn.
+
+With a purely random choice, most damage would hit the journal.
+"""
 SEGMENT_WRITE_TIMEOUT_S = 2.0
 SEGMENT_WRITE_BYTES = 300_000
-"""A write of this size goes straight into a new segment. So that segment has data which the node still needs: no
+"""The size of the write that is sent before a log segment is damaged.
+
+A write of this size goes straight into a new segment. That segment then has data that the node still needs: no
 checkpoint covers it yet, and no client overwrites it.
 """
 
 
 async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
-    """Choose the nodes to damage, and reserve them for this fault.
+    """Choose the nodes whose files this fault will damage, and reserve them for it.
 
-    Returns those of ``wanted`` that may be damaged or, if there are none, one of ``others``. Raises Refused if no node
-    qualifies within SPARE_S.
+    Returns the nodes in ``wanted`` that may be damaged or, if there are none, one node from ``others``. Raises Refused
+    if no node qualifies within SPARE_S.
     """
     give_up = world.clock() + SPARE_S
     while True:
@@ -88,7 +99,10 @@ async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Rando
 
 
 async def _fill_segment(world: World) -> None:
-    """Write a large value outside the history. If that fails, an older segment is damaged."""
+    """Write a large value, so that the newest log segment has data to damage. It is not recorded in the history.
+
+    If the write fails, an older segment will be damaged instead.
+    """
     client = world.system.client(SEGMENT_WRITE_TIMEOUT_S)
     try:
         with suppress(NotApplied, Unknown):

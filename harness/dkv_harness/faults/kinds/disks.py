@@ -18,11 +18,13 @@ if TYPE_CHECKING:
 
 DISK_FAULT_S = (0.5, 3.0)
 HANGS = {"fsync_delay_s": 0.15, "hangs_after_s": 0.6}
-"""The parameters of a disk that first slows down and then hangs. A dkv node flushes a slow disk in a thread, and so
-stays responsive. A sudden hang would block the whole node, which ``pause`` covers.
+"""The fault parameters for a disk that first slows down and then hangs.
+
+Once its disk is slow, a dkv node flushes in a thread, and so stays responsive during the hang. A sudden hang would
+block the whole node, and the fault ``pause`` already tests that.
 """
 HUNG = {"fsync_delay_s": 60.0}
-"""The longest delay that dkv's fault hook accepts."""
+"""The disk fault that simulates a hung disk. It uses the longest flush delay that dkv's fault injection accepts."""
 
 
 class DiskKind(Kind):

@@ -29,14 +29,20 @@ SLOW_S = (0.08, 0.2)
 UNDER_WAY_S = 0.6
 """The wait between delaying the links and removing the node, so that even the slowest link has messages in flight."""
 RETRY_TIMEOUT_S = 8.0
-"""How long a refused change is retried: time for several elections."""
+"""How long a refused membership change is retried. It is enough time for several elections."""
 AGAIN_S = 0.3
 WHOLE_S = 8.0
 """How long to wait for a leader after a partition, before checking which nodes are still members."""
 ABSENT_S_MAX = 6.0
-"""How long a follower stays cut off for a change that does not finish, perhaps because it needs that follower."""
+"""The maximum time for which a follower is cut off so that it misses a membership change.
+
+The limit applies if the change does not finish, perhaps because it needs that follower.
+"""
 TRIM_S = 1.2
-"""How long it stays cut off afterwards, so that the others can trim the change from their logs."""
+"""How long a follower stays cut off after a membership change that it is meant to miss.
+
+In this time the other nodes can trim the change from their logs.
+"""
 
 
 async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
@@ -52,7 +58,7 @@ async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
 
 
 async def take_out_member(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
-    """Take ``name`` out of the cluster by ``change``, retrying as ``retry_refused`` does.
+    """Remove the node ``name`` from the cluster by calling ``change(name)``, with retries as in ``retry_refused``.
 
     If that raises, the node stays in ``world.leaving``, and the end of the run checks whether it was removed.
     """
@@ -69,7 +75,10 @@ def agreed_voters(world: World) -> tuple[str, ...]:
 
 
 async def _are_voters(world: World, names: Collection[str], *, expected: bool) -> bool | None:
-    """Whether some node reports that ``names`` are voters, or that they are not. None if no node reports any."""
+    """Whether some node reports that all of ``names`` are voters or, if ``expected`` is false, that none of them is.
+
+    Return None if no node reports a list of voters.
+    """
     reports = [sample.voters for sample in (await world.system.survey()).samples.values() if sample.voters]
     if not reports:
         return None
@@ -87,14 +96,17 @@ async def replace_removed(world: World, names: Iterable[str]) -> None:
 
 
 def _absentees(world: World, fault: Fault, spared: Collection[str] = ()) -> list[str]:
-    """Return the follower that is to miss a change, if the fault asks for one."""
+    """Return a list with the follower to cut off during a membership change, so that it misses the change.
+
+    The list is empty unless the fault has the parameter ``absent_follower``. Nodes in ``spared`` are not chosen.
+    """
     if not fault.parameters.get("absent_follower"):
         return []
     return [name for name in world.survey.names if name != world.survey.claimant and name not in spared][:1]
 
 
 async def _change_without(world: World, fault: Fault, absent: Collection[str], change: Callable[[], Awaitable[T]]) -> T:
-    """Make a change while the nodes in ``absent`` are cut off."""
+    """Run the membership change ``change`` while the nodes in ``absent`` are cut off from the other nodes."""
     if not absent:
         return await change()
     await world.links.cut(
@@ -123,10 +135,11 @@ class MembersKind(Kind):
 
 
 class Add(MembersKind):
-    """Adds a node. Healing makes it leave.
+    """A fault that adds a node to the cluster. Healing makes that node leave again.
 
-    With the parameter ``absent_follower``, one follower misses the first change and another the second. Each must learn
-    of it later, perhaps from a snapshot. If the same one missed both, its outdated voters would be right again.
+    With the parameter ``absent_follower``, one follower is cut off during the join, and a different one during the
+    leave. Each must learn of the missed change later, perhaps from a snapshot. If one follower missed both changes, its
+    outdated list of voters would end up correct by accident.
     """
 
     name = "add"
@@ -135,7 +148,10 @@ class Add(MembersKind):
         return Draft(milli(rng.uniform(*CHANGED_S)))
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """Always cut off a follower, since the other kinds of this family add nodes to a healthy cluster."""
+        """Return the variant in which a follower misses the change, for every ``turn``.
+
+        The other membership faults already add nodes to a healthy cluster.
+        """
         return Draft(ABSENT_S_MAX, parameters={"absent_follower": True})
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:

@@ -29,7 +29,10 @@ if TYPE_CHECKING:
     import random
 
 VOLATILE_S = (0.3, 2.0)
-"""How long unsynced writes are kept volatile before the power fails: enough for hundreds of writes to be at stake."""
+"""The range of the time for which a node keeps unsynced writes only in memory before a simulated power loss.
+
+It is long enough for hundreds of writes to be at risk.
+"""
 VOTING_S = (0.6, 2.2)
 """Range of the time from killing the leader to the power loss. It covers an election timeout and some link delays, so
 that the power fails while votes are being cast.
@@ -41,7 +44,10 @@ FSYNC_DELAY_S = (0.05, 0.3)
 election timeout, so that no election starts.
 """
 SLOW_LEADER = {"slow_leader": True, "fsync_delay_s": 0.25, "volatile_s": 1.0}
-"""The leader is slow for several flushes, but not for so long that it hands over."""
+"""The parameters of the variant of ``power-loss-slow-disks`` in which the leader's disk is slow.
+
+The disk is slow for several flushes, but not for so long that the leader transfers its leadership.
+"""
 LAST_S = 12.0
 POLL_S = 0.1
 """LAST_S is how long ``power-loss-slow-disks`` waits for the restarted followers to elect a leader, and POLL_S is the
@@ -58,8 +64,10 @@ ALL_SHARE = 0.5
 UNEVEN_SHARE = 0.5
 ELECTION_SHARE = 0.6
 STALL_S = 0.2
-"""How long all flushes are stalled before the power fails. Without the stall, a node that replies before its flush has
-finished would be caught only if the kill fell into that millisecond. With it, such a node is caught every time.
+"""How long all flushes are stalled before a simulated power loss.
+
+The stall reliably exposes a node that replies before its flush has finished. Without the stall, that bug would show
+only if the kill fell into the millisecond of the flush.
 """
 STALLED = {"fsync_delay_s": 5.0}
 """The disk fault that stalls the flushes. Its delay is long because a busy testbed may kill the nodes late. If the kill
@@ -94,10 +102,11 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
 
 
 async def _stall_torn_writes(world: World, nodes: Sequence[str]) -> tuple[str, ...]:
-    """Stop these nodes in their next flush, by their fault hooks. Return those that have a torn write on disk now.
+    """Make these nodes stall in their next flush. Return the nodes that now have a partly written (torn) write on disk.
 
     A write is incomplete only until its flush, so a kill at a random moment would hardly ever tear one. The leader is
-    stalled last, because it sends no more entries then. It gets one write, in case the clients send none.
+    stalled last, because it sends no more entries once it is stalled. The leader is also sent one write, in case the
+    clients send none.
     """
     has_torn = {}
 
@@ -180,7 +189,8 @@ class PowerLoss(Kind):
 class TornWrite(PowerLoss):
     """A power loss in which a part of the last unflushed write does reach the disk.
 
-    It has fired once its nodes have lost power, even if no write was torn. ``Injection.torn`` has the tears.
+    The fault counts as effective once its nodes have lost power, even if no write was torn. ``Injection.torn`` lists
+    the nodes that have a torn write.
     """
 
     name = "torn-write"
@@ -367,12 +377,15 @@ POINTS = (
 INSTALL = tuple(point for point in POINTS if point.startswith("snapshot."))
 AWAY_S = (1.0, 4.0)
 INSTALL_S = (1.0, 2.5)
-"""The ranges for ``kill-at-install``. AWAY_S is how long the follower is cut off, so that the others trim the log
-entries that it lacks. INSTALL_S is the time that it then has to reconnect and receive the snapshot.
+"""The time ranges of the fault ``kill-at-install``, which crashes a follower while it installs a snapshot.
+
+AWAY_S is how long the follower is cut off, so that the others trim the log entries that it lacks. INSTALL_S is the time
+that it then has to reconnect and receive the snapshot.
 """
 OFTEN = ("vote.before_commit", "vote.after_commit", "answer.before", "answer.before", "answer.before", "send.after")
-"""Points that are added to POINTS so that they are drawn more often. A crash there happens during a vote, or leaves
-writes that were applied but never answered.
+"""Crash points that are drawn more often than the others, by being listed in addition to ``POINTS``.
+
+A crash at one of them happens during a vote, or leaves writes that were applied but never answered.
 """
 FREQUENT = ("append.", "send.", "answer.", "apply.")
 """Prefixes of the points that are reached hundreds of times a second. The others are reached rarely, or once."""

@@ -26,7 +26,7 @@ FOLLOWERS_PAUSE_S = (0.4, 1.8)
 longer than the short client timeouts.
 """
 WAITING_READS_S = 0.05
-"""Time for reads to queue in a paused node's sockets, so that they are the first thing it sees when it resumes."""
+"""How long to wait for reads to queue in a paused node's sockets, so that it handles them first when it resumes."""
 LEADER_SHARE = 0.5
 SKEW = (0.1, 2.0)
 """Range of the factor by which ``slow_down`` multiplies each link's delay. With uneven delays, a dying node's message
@@ -77,7 +77,7 @@ class Kill(Kind):
 
 
 class KillFollower(Kill):
-    """Kills one follower, so that the load goes on however often it happens."""
+    """Kills one follower. The cluster keeps serving the load, however often this fault is repeated."""
 
     name = "kill-follower"
     nodes_min = 2
@@ -154,14 +154,20 @@ class LeaderHunt(SlowElection):
 
 
 async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Random) -> None:
-    """Delay each directed link by its own random multiple of ``delay_s``, so some nodes get news long before others."""
+    """Delay each directed link by a different random multiple of ``delay_s``.
+
+    Some nodes then receive a message long before others do.
+    """
     nodes = world.survey.names
     slow = {(a, b): Shape(delay_s=milli(delay_s * rng.uniform(*SKEW))) for a in nodes for b in nodes if a != b}
     await world.links.shape(fault.number, slow)
 
 
 async def poll_for(world: World, seconds: float) -> None:
-    """Poll the nodes for ``seconds`` to record short-lived votes and leaders. Each new leader is sent reads at once."""
+    """Poll the nodes' status for ``seconds``, so that short-lived votes and leaders are recorded.
+
+    Each new leader is sent reads as soon as it is seen.
+    """
     end = world.clock() + seconds
     led = world.survey.term
     while world.clock() < end:
@@ -251,7 +257,9 @@ class PauseFollowers(Pause):
 
 
 class PauseBlink(Pause):
-    """Pauses a node repeatedly, each time for less than an election timeout but long enough to make it late."""
+    """Pauses a node repeatedly. Each pause is shorter than an election timeout, but long enough to delay its
+    messages.
+    """
 
     name = "pause-blink"
 

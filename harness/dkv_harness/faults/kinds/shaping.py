@@ -21,9 +21,9 @@ SHAPED_S = (2.0, 8.0)
 
 
 class Shaping(Kind):
-    """Base of the faults that apply a ``Shape`` to the links of the leader, of a follower or of all nodes.
+    """Base of the faults that degrade the links of the leader, of a follower or of all nodes, as by delay or loss.
 
-    The parameter ``shape`` holds the Shape's fields.
+    The fault's parameter ``shape`` holds the fields of the ``Shape`` that describes the degradation.
     """
 
     family = Family.LINKS
@@ -43,7 +43,10 @@ class Shaping(Kind):
         return {name: milli(rng.uniform(*bounds)) for name, bounds in self.bounds.items()}
 
     def strongest(self) -> dict[str, Any]:
-        """Return the fields of this kind's most extreme Shape, which ``doctor`` uses to see an effect quickly."""
+        """Return the ``Shape`` fields with the strongest values that this fault can draw.
+
+        ``dkv-harness doctor`` uses them to see an effect quickly.
+        """
         return {name: most for name, (_, most) in self.bounds.items()}
 
     def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
@@ -113,7 +116,7 @@ class SomeMessages(Shaping):
     family = Family.MESSAGES
     needs = frozenset({Ability.SORT})
     bounds: ClassVar = {"delay_s": (0.1, 0.6), "loss": (0.2, 0.6), "duplicate": (0.3, 1.0)}
-    """Each fault sets only one of these fields."""
+    """The range from which each ``Shape`` field is drawn. A single fault sets only one of these fields."""
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
         say = rng.choice(list(MessageKind))
@@ -139,5 +142,5 @@ class LateEntries(Shaping):
         return Draft(milli(rng.uniform(*SHAPED_S)), ("follower",), {"shape": shape})
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """On the leader's links, the entries are late for all followers."""
+        """On odd turns, target the leader instead of a follower, so that the entries are delayed for all followers."""
         return replace(draft, targets=("leader",)) if turn % 2 else draft

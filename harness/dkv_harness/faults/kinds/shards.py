@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
-"""The choices for how many further slots are moved together with the slot that clients are using."""
+"""The possible numbers of additional slots (hash classes of keys) to move along with a slot that clients are using."""
 UNSEEN = "(it was not seen to finish)"
 REST_S = 0.1
-"""The pause between two moves, so that clients get to write to the new owner."""
+"""The pause between two moves of slots or replicas, so that clients can write to the new owner in between."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
 """The choices for the time from requesting a move to killing a leader, in ``kill-in-move``. A move takes several Raft
 round trips, each of a millisecond on an idle machine and of tens of milliseconds on a busy one.
@@ -91,9 +91,10 @@ class ShardsKind(Kind):
 
 
 class Moves(ShardsKind):
-    """Base of the faults that make one move after another for their whole duration, and at least one.
+    """Base of the faults that repeatedly move slots, replicas or leaderships for their whole duration, at least once.
 
-    A move that outlasts its request may still be running, so it is unknown whether it has had an effect.
+    If the request for a move times out, the move may still be running, so it is unknown whether the fault has had an
+    effect.
     """
 
     @abstractmethod
@@ -217,7 +218,10 @@ class KillGroupLeader(Kill):
 
 
 class PauseGroupLeader(Pause):
-    """Pauses a group's leader. When it resumes, others lead its groups and may have moved their slots away."""
+    """Pauses the leader of a Raft group.
+
+    When the node resumes, other nodes lead its groups, and the groups' slots may have moved elsewhere.
+    """
 
     name = "pause-group-leader"
     family = Family.SHARDS

@@ -1,7 +1,8 @@
-"""Makes a kind of fault from the definition of a simple fault. One node gets the example's value for some seconds.
+"""Generates a kind of chaos fault from the definition of a simple fault, such as a slow disk.
 
-The family ``slow`` is made so. Its node stays up and connected, and a system can tell it from a healthy one only by
-comparing them. So these faults exercise the transfer of the leadership, and the clients that ask a second node.
+The generated fault applies the example value of the definition to one node for some seconds. The fault family ``slow``
+is built in this way. The affected node stays up and connected, and can be told from a healthy node only by comparing
+the two. These faults therefore exercise the transfer of the leadership, and clients that ask a second node.
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ if TYPE_CHECKING:
     import random
 
 SLOW_S = (3.0, 8.0)
-"""Range of durations, from about the time in which a slow leader is noticed to well beyond its handover."""
+"""The range of the fault's duration: from about when a slow leader is detected to well after it has handed over."""
 
 
 class FromDefinition(Kind):
-    """Draws a simple fault. The other base class of the kind injects it."""
+    """A mixin that draws the parameters of a chaos fault from the ``definition`` of a simple fault.
+
+    ``kind_of`` combines it with a second base class, which injects the fault.
+    """
 
     definition: ClassVar[SimpleFault]
 

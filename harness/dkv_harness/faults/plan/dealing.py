@@ -1,13 +1,15 @@
-"""The ``Dealer`` chooses what each run of a budget has: cluster, workloads, settings and a few kinds of fault.
+"""The ``Dealer`` chooses the cluster, workloads, settings and faults for each run of ``chaos --budget``.
 
-This is swarm testing: short runs with few features each reach states that one run with all features does not, because
-features suppress one another. But a budget has only some dozen runs, and independent draws would miss much. So each
-choice goes to what has had the fewest turns, and the seed only breaks ties.
+That command fills a time budget with short runs. This is swarm testing: short runs with few features each reach states
+that one run with all features does not, because features suppress one another. But a budget has only a few dozen runs,
+and independent random draws would miss much. So each choice goes to the option that has been used least, and the seed
+only breaks ties.
 
-Every third run has episodes, which take up to half of the time. These runs and a few others have a ``Focus``: they test
-Raft or storage on a small cluster, with no other workload and no feature.
+Every third run consists of episodes (steps that interrupt Raft activities), which take up to half of the time. These
+runs and a few others have a ``Focus``: they test Raft or storage on a small cluster, with no other workload and no
+optional feature.
 
-Invariant: the same offer, seed, limits of time and reports of what fired give the same deals.
+Invariant: the same ``Offer``, seed, time limits and reports of effective faults give the same runs.
 """
 
 from __future__ import annotations
@@ -38,32 +40,52 @@ from dkv_harness.runtime.conditions_text import conditions_in
 T = TypeVar("T")
 
 RUN_S = 20.0
-"""The usual length of a run. Four faults fit in one after the other, and it is long beside a cluster's start."""
+"""The usual length of one run under ``chaos --budget``.
+
+Four consecutive faults fit into it, and it is long compared with the start of a cluster.
+"""
 RUN_S_MIN = 8.0
-"""The shortest run, with which a budget's rest is used up. Two faults fit in."""
+"""The minimum length of a run, which is used to fill the remaining time of ``chaos --budget``. Two faults fit
+into it.
+"""
 STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
 DKV_RATES = (60.0, 150.0, 150.0, 450.0)
 LOW_RATE = 60.0
-"""The planned operations a second. Other systems and costly runs have LOW_RATE, which leaves time for restarts."""
+"""The planned operations per second: dkv's runs use one of DKV_RATES.
+
+Other systems and CPU-intensive runs use LOW_RATE, which leaves time for restarts.
+"""
 REGIONS_S = (0.02, 0.002)
 DELAYS_S = (*[(None, None)] * 5, (0.001, 0.002), (0.001, 0.008), REGIONS_S)
-"""The choices for what is added to a round trip and to a flush: nothing, zones, a slow disk, and regions."""
+"""The choices for the simulated (round-trip delay, flush delay) of a run.
+
+They stand for no delay, nodes in different zones, a slow disk, and nodes in different regions.
+"""
 SECURITY = ("", "", "", "", "tokens", "tokens", "tls", "production")
 SLOWER = 3
-"""The second try of an undecided run has its rate divided by this."""
+"""When a run without a verdict is retried, its planned throughput is divided by this factor."""
 FEW_CLIENTS = 4
-"""The clients of a second try, and of *crowded* runs, in which more would hinder one another: with TLS each timeout
-costs a handshake with each node, and ``list-append`` has so few keys that its transactions across groups conflict.
+"""The number of clients in the retry of an undecided run, and in runs in which more would hinder one another.
+
+There are two such cases. With TLS, each timeout costs a handshake with each node. The workload ``list-append`` has so
+few keys that its transactions across Raft groups conflict.
 """
 HARSH_KINDS = 4
 MILD_KINDS = 4
-"""A run has HARSH_KINDS kinds that make voters unavailable and so come in turn, and MILD_KINDS that overlap them."""
+"""How many kinds of faults one run uses: HARSH_KINDS that make voters unavailable, and MILD_KINDS that do not.
+
+The harsh faults are injected one after the other, and the mild faults overlap them.
+"""
 SHARD_KINDS = 2
-"""So many kinds of the family ``shards`` come first in a sharded run, since no other run can have them."""
+"""How many kinds of faults of the family ``shards`` get priority in a sharded run. No other run can use them."""
 MISSES_PER_TURN = 3
-"""A kind that failed to fire this often has had its turn, so that one that never fires cannot use up the budget."""
+"""How many runs in which a kind of fault had no effect count as one use of that kind.
+
+The least used kinds are chosen first, so without this rule a kind that never has an effect could use up the whole time
+budget.
+"""
 FIRST_KINDS = (Kill.name, Pause.name, IsolateLeader.name, PowerLoss.name, Add.name, Leave.name)
-"""The faults that every cluster meets, which even a short budget must have."""
+"""The faults that every real cluster encounters. They are scheduled first, so that even a short budget tests them."""
 SETTINGS: Mapping[str, Sequence[int | None]] = {
     "checkpoint_entries": (None, None, None, None, 100_000),
     "keep_entries": (2, 20, 1000, 100_000),
@@ -71,38 +93,60 @@ SETTINGS: Mapping[str, Sequence[int | None]] = {
     "busy_rounds": (None, None, 1),
     "apply_s": (None, None, 0),
 }
-"""The choices for dkv's settings; None is the default. They lead small runs onto the paths of large or busy ones."""
+"""The values that runs choose from for dkv's settings, where None is dkv's default.
+
+They make small runs take the code paths that are otherwise reached only by large or busy clusters.
+"""
 SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
-"""With these, a node that was absent for a second needs a snapshot."""
+"""dkv settings with which a node that was absent for one second needs a snapshot to catch up."""
 FOCUS_RATE = 300.0
-"""dkv's operations per second in a run with a focus, which has the CPU time that side clients would take."""
+"""The planned operations per second on dkv in a run that tests a single ``Focus``.
+
+Such a run has no additional workloads, and so has their CPU time available.
+"""
 DAMAGE_KINDS = (FlipBit.name, ZeroBlock.name, CutFile.name)
-"""One for each type of file."""
+"""The file corruption faults of a storage run. There are three, so that each of dkv's file types gets one."""
 STORAGE_KINDS = (SlowDiskPowerLoss.name, *DAMAGE_KINDS)
-"""These have several variants each, which a single turn in a budget would not cover."""
+"""The kinds of faults in a run that focuses on storage.
+
+Each has several variants, which one use of the kind per budget would not cover.
+"""
 STORAGE_RUN_S = 25.0
-"""Five faults fit in: a power loss, damage to each type of file, and another power loss."""
+"""The length of a run that focuses on storage.
+
+Five faults fit into it: a power loss, damage to each type of file, and another power loss.
+"""
 STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
-"""Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
-because a snapshot from the leader would replace whatever a node has recovered wrongly.
+"""dkv's settings in a run that focuses on storage.
+
+Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is not trimmed,
+because a snapshot from the leader would replace, and so hide, data that a node has recovered wrongly.
 """
 EPISODES_RUN_S = 47.0
-"""A run with episodes takes about as long as the two runs before it, with their starts and final checks. With longer
-ones, ten minutes would not reach every workload.
+"""The length of a run that consists of episodes (steps that interrupt Raft activities).
+
+It is about as long as the two preceding runs together, including their starts and final checks. If it were longer, a
+budget of ten minutes would not reach every workload.
 """
 EPISODE_NODES = (3, 3, 3, 3, 5)
-"""Bare majorities of an even number of nodes overlap in two, which hides the mistake of one."""
+"""The cluster sizes for runs that consist of episodes. All are odd.
+
+With an even number of nodes, any two minimal majorities share two nodes, so one node's mistake would be hidden by the
+other.
+"""
 LEFT_OUT_EVERY = 4
-"""A workload that could share a run is left out once in so many times."""
+"""A workload that can run alongside the main workload is left out of one in this many runs."""
 IDLE_EVERY = 4
 """One in so many runs on dkv ends with an idle phase."""
 
 
 class Focus(StrEnum):
-    """What a run without side clients and features tests."""
+    """The single subject of a run that has no additional workloads and no optional features."""
 
     EPISODES = "episodes"
-    """Interrupted activities, and majorities that must serve while the faults last."""
+    """The run interrupts Raft activities, such as elections, and checks that a majority serves while the
+    faults last.
+    """
     STORAGE = "storage"
     """Power losses with slow disks, and damage to each type of file."""
     LATENCY = "latency"
@@ -116,7 +160,11 @@ FOCUS_CYCLE = (
     *(None, Focus.LATENCY, Focus.EPISODES),
     *(None, None, Focus.EPISODES),
 )
-"""The focus of each run. The first two have none, so that a short budget has the owners and FIRST_KINDS."""
+"""The repeating sequence of the runs' focuses, where None is a run with mixed features.
+
+The first two runs have no focus, so that even a short budget includes the workload ``owners`` and the faults in
+FIRST_KINDS.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +181,9 @@ class Size:
 
 @dataclass(frozen=True, kw_only=True)
 class Fixed:
-    """The options that the user gave. None, or False for a flag, leaves the choice open."""
+    """The options that the user has fixed on the command line. If one is None, or False for a flag, it is chosen per
+    run.
+    """
 
     duration_s: float | None
     every_s: float | None
@@ -151,7 +201,10 @@ class Fixed:
 
 @dataclass(frozen=True, kw_only=True)
 class Offer:
-    """All that a dealer may choose from. ``kinds`` returns the kinds of fault for a cluster and a run's seed."""
+    """The cluster sizes, workloads and faults from which the ``Dealer`` may choose for each run.
+
+    ``kinds`` returns the possible kinds of faults for a cluster size and a run's seed.
+    """
 
     sizes: Sequence[Size]
     workloads: Sequence[str]
@@ -163,7 +216,10 @@ class Offer:
     has_only_episodes: bool = False
 
     def episode_kinds(self, size: Size, seed: int) -> tuple[str, ...]:
-        """Return the kinds of fault for episodes, or none if the system, the cluster or the options rule them out."""
+        """Return the kinds of faults that a run of episodes (steps that interrupt Raft activities) may use.
+
+        The result is empty if the system, the cluster size or the user's options rule out episodes.
+        """
         voters = min(size.nodes, size.layout.replicas or size.nodes)
         is_paced = self.fixed.every_s or self.fixed.lasting_s
         if not self.elects_by_majority or is_paced or not ClusterShape(voters).spare:
@@ -173,7 +229,11 @@ class Offer:
 
 @dataclass(frozen=True, kw_only=True)
 class Deal:
-    """The choices for one run. ``beside`` are the workloads that share it, and ``kinds`` has the most urgent first."""
+    """The configuration that the ``Dealer`` has chosen for one run.
+
+    ``beside`` are the workloads that run alongside ``workload``. ``kinds`` are the kinds of faults, with the highest
+    priority first.
+    """
 
     seed: int
     size: Size
@@ -194,7 +254,10 @@ class Deal:
     round_trip_s: float | None
     flush_s: float | None
     first_turns: Mapping[str, int]
-    """For each kind, the turn of its first fault, which selects the role and the variant (``draw_in_turn``)."""
+    """For each kind of fault, the ``turn`` that ``draw_in_turn`` gets for its first fault in this run.
+
+    The turn is a counter that selects the fault's target role and variant.
+    """
     idle_faults: tuple[str, ...] | None
     """The kinds of fault in the idle phase, or None if the run has no such phase."""
     focus: Focus | None = None
@@ -223,7 +286,10 @@ class Deal:
 
 
 class Dealer:
-    """Deals the runs of one budget. After each ``deal``, ``report`` tells it what came of the run."""
+    """Chooses the configuration of each run of ``chaos --budget``.
+
+    ``deal`` returns the next configuration. After the run, call ``report`` with the faults that had an effect.
+    """
 
     def __init__(self, offer: Offer, seed: int) -> None:
         self.seed = seed
@@ -231,23 +297,25 @@ class Dealer:
         self._fixed = offer.fixed
         self._rng = random.Random(f"dkv-budget {seed}")
         self._runs = Counter[str]()
-        """How many runs each workload was dealt."""
+        """For each workload, the number of runs for which it was chosen."""
         self._deals = 0
         self._shared: set[str] = set()
         """The workloads that have run beside another."""
         self._fired = Counter[str]()
         self._missed = Counter[str]()
         self._waiting: dict[str, list[int]] = {}
-        """For each topic of ``_in_turn``, the places of the choices that have not come in this round."""
+        """For each ``topic`` passed to ``_in_turn``, the indexes of the choices that are still unused in the current
+        round.
+        """
 
     @property
     def next_seed(self) -> int:
-        """The seed of the next run: the budget's, followed by the run's number."""
+        """The seed of the next run: the overall seed times 1000, plus the run's number."""
         return self.seed * 1000 + self._deals + 1
 
     @property
     def shortest_s(self) -> float:
-        """The length of the shortest run that can be dealt."""
+        """The minimum duration of a run that ``deal`` can return."""
         return self._fixed.duration_s or RUN_S_MIN + (self._fixed.every_s or self._fixed.lasting_s or 0.0)
 
     def deal(self, longest_s: float) -> Deal:
@@ -264,7 +332,9 @@ class Dealer:
         return deal
 
     def _mixed(self, longest_s: float) -> Deal:
-        """Deal a run with a random part of the side clients and features."""
+        """Choose a run without a ``Focus``, which has a random subset of the additional workloads and optional
+        features.
+        """
         fixed = self._fixed
         is_dkv = self._offer.is_dkv
         seed = self.next_seed
@@ -329,7 +399,10 @@ class Dealer:
         return focus if is_possible[focus] else None
 
     def _with_episodes(self, longest_s: float) -> Deal:
-        """Deal a run whose only requests are those of its episodes, unless the user has asked for load."""
+        """Choose a run that consists of episodes (steps that interrupt Raft activities).
+
+        It has no load besides the episodes' own requests, unless the user has asked for load.
+        """
         fixed = self._fixed
         nodes = self._in_turn("nodes of episodes", EPISODE_NODES)
         size = min(self._offer.sizes, key=lambda size: (size.is_sharded, abs(size.nodes - nodes)))
@@ -346,7 +419,9 @@ class Dealer:
         return self._fixed.duration_s or min(longest_s, self.shortest_s + run_s - RUN_S_MIN)
 
     def _focused(self, focus: Focus, size: Size, longest_s: float) -> Deal:
-        """Deal a run that has only what its focus needs, and what the user has asked for."""
+        """Choose a run that has only the faults and settings that ``focus`` needs, plus the options that the user has
+        fixed.
+        """
         fixed = self._fixed
         allowed = self._offer.kinds(size, self.next_seed)
         workload = REGISTER if focus is Focus.LATENCY else self._cumulative_workload()
@@ -372,9 +447,11 @@ class Dealer:
         )
 
     def _storage_turns(self) -> dict[str, int]:
-        """Return the kinds of a run on storage in their order, each with its first turn.
+        """Return the kinds of faults for a run that focuses on storage, in order, each with the ``turn`` that picks its
+        variant.
 
-        Each type of file is damaged once. The checkpoint comes last, because early in a run the nodes have none.
+        The turns are chosen so that each type of file is damaged once. The checkpoint is damaged last, because early in
+        a run the nodes have none.
         """
         first_turn = self.next_seed * len(PREFERRED_FILES) + PREFERRED_FILES.index(CHECKPOINT) + 1
         damaging = random.Random(f"dkv-storage {self.next_seed}").sample(DAMAGE_KINDS, len(DAMAGE_KINDS))
@@ -407,7 +484,10 @@ class Dealer:
         )
 
     def _cumulative_workload(self) -> Workload:
-        """Choose a workload in which no later write hides a lost one, if there is any, and count its run."""
+        """Choose a workload in which a later write cannot hide a lost write, and count this run for it.
+
+        If no such workload is available, the register workload is chosen.
+        """
         offered = [WORKLOADS[name] for name in self._offered(Turn.OWN_RUN)]
         names = [each.name for each in offered if each.calls is Calls.PLAIN and not each.is_on_registers]
         workload = self._least_run(names or [REGISTER.name])
@@ -419,7 +499,10 @@ class Dealer:
         return WORKLOADS[min(shuffled, key=lambda name: self._runs[name])]
 
     def _first_turns(self, kinds: Sequence[str]) -> dict[str, int]:
-        """Neighbours in the catalog begin at different turns, so that similar kinds cover different targets."""
+        """Return for each kind of fault the ``turn`` that selects the target and variant of its first fault in the run.
+
+        Kinds that are adjacent in the catalog start at different turns, so that similar kinds cover different targets.
+        """
         return {kind: self.seed + [*KINDS].index(kind) + self._fired[kind] for kind in kinds}
 
     def _idle_faults(self, size: Size) -> tuple[str, ...] | None:
@@ -431,9 +514,10 @@ class Dealer:
         return (IsolateLeader.name,)
 
     def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
-        """Return the same run with less load. Workloads beside it that keep a pace of their own are dropped.
+        """Return the same run with less load, for retrying a run that got no verdict.
 
-        The workloads ``in_doubt`` stay, or a node that never answers them would pass the second try.
+        Additional workloads that set their own request rate are dropped. The workloads ``in_doubt`` are kept, because
+        otherwise a node that never answers their requests would pass the retry.
         """
         dropped = set(self._offered(Turn.BESIDE_SOME)).difference(in_doubt)
         return replace(
@@ -444,12 +528,17 @@ class Dealer:
         )
 
     def report(self, deal: Deal, fired: Collection[str]) -> None:
-        """Note which kinds fired in a decided run. The deal's other kinds stay due."""
+        """Record which kinds of faults had an effect (``fired``) in a run that got a verdict.
+
+        The run's other kinds keep their priority for later runs.
+        """
         for kind in deal.kinds:
             (self._fired if kind in fired else self._missed)[kind] += 1
 
     def _in_turn(self, topic: str, choices: Sequence[T]) -> T:
-        """Draw one of the choices, so that none recurs for this topic before all have come."""
+        """Draw one of ``choices`` without replacement: for the same ``topic``, no choice repeats until all
+        were drawn.
+        """
         if not self._waiting.get(topic):
             self._waiting[topic] = self._rng.sample(range(len(choices)), len(choices))
         return choices[self._waiting[topic].pop()]
@@ -468,9 +557,11 @@ class Dealer:
         return self._least_run(names)
 
     def _beside(self, workload: Workload, size: Size, *, has_room: bool) -> tuple[str, ...]:
-        """Choose the workloads that share the run. Every second run that has room gets a heavy one.
+        """Choose the additional workloads that run alongside ``workload``.
 
-        From the third run on, each that has room gets one until all have come, or a budget might end without one.
+        ``has_room`` says that the run can take a CPU-heavy additional workload, and every second such run gets one.
+        From the third run on, every such run gets one until each heavy workload has been used. Otherwise the time
+        budget might end before they have run.
         """
         names = self._offered(Turn.BESIDE_ALL)
         if workload.is_on_registers:
@@ -486,11 +577,17 @@ class Dealer:
         return tuple(name for name in names if name != workload.name)
 
     def _leaves_out(self, workload: str) -> bool:
-        """A workload is never left out the first time, so that a short budget has it too."""
+        """Decide whether to leave this additional workload out of the next run.
+
+        A workload is never left out before it has run once, so that even a short time budget includes it.
+        """
         return workload in self._shared and self._once_in(LEFT_OUT_EVERY, f"without {workload}")
 
     def _size_and_kinds(self, workload: Workload, seed: int) -> tuple[Size, list[str]]:
-        """Choose a cluster that allows the most urgent kind. Return it with all its kinds, by urgency."""
+        """Choose a cluster size that supports the kind of fault with the highest priority.
+
+        Return the size, and all kinds that it supports in the order of priority.
+        """
         is_sharded = self._is_sharded(workload)
         sizes = [size for size in self._offer.sizes if size.is_sharded == is_sharded] or [*self._offer.sizes]
         allowed = {size: self._offer.kinds(size, seed) for size in sizes}
@@ -508,7 +605,11 @@ class Dealer:
         return size, [kind for kind in kinds if kind in allowed[size]]
 
     def _is_sharded(self, workload: Workload) -> bool:
-        """Shard every second run of a workload whose transactions or watches span groups, and a third of the rest."""
+        """Decide whether the next run of this workload uses a sharded cluster.
+
+        Every second run is sharded if the workload's transactions or watches span Raft groups, and every third run
+        otherwise.
+        """
         if not self._runs:
             return False
         if workload.calls is Calls.TRANSACTIONS or workload is REGISTER:
@@ -516,7 +617,10 @@ class Dealer:
         return self._once_in(3, "sharded")
 
     def _urgency(self, kind: str) -> tuple[int, int]:
-        """Return the key by which kinds are sorted: the fewest turns first, and among those the most misses."""
+        """Return the sort key that gives a kind of fault its priority for the next run.
+
+        The kinds that were used least come first. Among those, the kinds that most often had no effect come first.
+        """
         turns, misses = divmod(self._missed[kind], MISSES_PER_TURN)
         return self._fired[kind] + turns, 0 if self._fired[kind] else -misses
 
@@ -524,14 +628,20 @@ class Dealer:
         return kind in FIRST_KINDS and self._urgency(kind)[0] == 0
 
     def _strands(self, workloads: Collection[str], kinds: Collection[str], longest_s: float) -> bool:
-        """Whether this run does nothing but cut off a watcher's node for long, as one in five with watchers does."""
+        """Decide whether the next run's only fault is one long isolation of a node that a watcher is connected to.
+
+        That is the case in one of five runs that have watchers.
+        """
         if WATCH.name not in workloads or IsolateFollower.name not in kinds or any(map(self._is_first, kinds)):
             return False
         is_timed = self._fixed.duration_s or self._fixed.every_s or self._fixed.lasting_s
         return self._once_in(5, "stranding") and not is_timed and longest_s >= STRANDING_RUN_S
 
     def _few(self, kinds: Sequence[str], workload: Workload, size: Size) -> list[str]:
-        """Take the most urgent kinds that can share a run. Locks always meet a pause, and groups a move of slots."""
+        """Select, in the order of priority, as many of ``kinds`` as one run can hold.
+
+        The lock workload always gets the fault ``pause``, and a sharded cluster always gets ``move-slots``.
+        """
         cluster = ClusterShape(size.nodes)
         forced = [kind for kind in kinds if kind == MoveSlots.name or (kind == Pause.name and workload is LOCK)]
         harsh: list[str] = []

@@ -45,9 +45,12 @@ if TYPE_CHECKING:
 WARM_UP_S = 0.5
 """No fault begins earlier, so that the first operations find a healthy cluster."""
 KEEP_SHARE = 0.65
-"""The probability with which an epoch uses each kind of one of its families."""
+"""The probability that an epoch (a period of a chaos run) uses a given kind of fault from its chosen families."""
 EPOCH_S = (5.0, 9.0)
-"""The range of an epoch's length, which is long enough for a few faults of a kind to overlap."""
+"""The range of the length of an epoch, which is a period of a run with its own mix of faults.
+
+It is long enough for a few faults of one kind to overlap.
+"""
 FAMILIES = {
     Family.KILL: 1.5,
     Family.PAUSE: 1.5,
@@ -71,9 +74,12 @@ TOTAL_S_MAX = 4.0
 SHORTEST_S = 0.2
 MILD_S_MAX = 4.0
 MILD_PLACES = 20
-"""In a dealt run a mild fault lasts for MILD_S_MAX at most, at the best of MILD_PLACES drawn times."""
+"""Limits for placing a mild fault (one that makes no voter unavailable) in a run of ``chaos --budget``.
+
+The fault lasts for at most MILD_S_MAX. MILD_PLACES random start times are drawn for it, and the best is used.
+"""
 ROLE_DRAWS = 32
-"""Enough draws of a kind to see each role that it can target."""
+"""How many faults of one kind are drawn in order to see every role that this kind can target."""
 AT_ONCE_MAX = 4
 """The most faults that are active at the same time. With more, a failure would be too hard to explain."""
 WAIT_S_MAX = 6.0
@@ -86,20 +92,26 @@ DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
 """The kinds that depose a leader but leave it alive, which is how a split brain comes about."""
 STRANDED_S = 24.0
 STRANDED_CHAOS_S_MIN = 40.0
-"""A run with watchers begins with a follower cut off for STRANDED_S, if its faults span at least STRANDED_CHAOS_S_MIN.
+"""Runs with watchers begin by isolating a follower for STRANDED_S, if their faults span STRANDED_CHAOS_S_MIN or more.
 
-A watcher may lag for 15 s before that counts as a violation, and no other fault lasts so long.
+This long fault is needed because a watcher may lag for 15 s before that counts as a violation, and no other fault lasts
+that long.
 """
 OUTLASTING_S = 3.5
 OUTLASTING_EVERY_S = 20
-"""In the lock workload dkv's leader is paused for OUTLASTING_S at this interval. That outlasts an election and a lock,
-which few drawn pauses do, and leaves room for total outages in between.
+"""In the lock workload, dkv's leader is paused for OUTLASTING_S once every OUTLASTING_EVERY_S.
+
+Such a pause outlasts an election and a lock, which few randomly drawn pauses do. The interval leaves time for total
+outages in between.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """The mix of faults that a seed drew: the mean gap, the length of an epoch, and each epoch's weights by kind."""
+    """The mix of faults that was drawn from a seed. The run is divided into periods of equal length, called epochs.
+
+    It holds the mean gap between faults, the length of an epoch, and for each epoch the weight of each kind of fault.
+    """
 
     gap_s: float
     epoch_s: float
@@ -114,7 +126,10 @@ class Mix:
 
 
 def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
-    """Draw the epochs. Each has about half of the families, and no family recurs before all have had their turn."""
+    """Divide the run into periods (epochs), and draw the weights of the kinds of faults for each.
+
+    Each epoch uses about half of the fault families, and no family is used again before all have been used.
+    """
     gap_s = milli(rng.uniform(*GAP_S))
     epoch_s = milli(rng.uniform(*EPOCH_S))
     families = sorted({KINDS[kind].family for kind in kinds})
@@ -190,7 +205,10 @@ def _numbered(faults: Sequence[Fault]) -> tuple[Fault, ...]:
 
 
 def draw_in_turn(kind: Kind, rng: random.Random, cluster: ClusterShape, turn: int) -> Draft:
-    """Draw a fault so that consecutive turns go through all roles that the kind targets, and all its variants."""
+    """Draw a fault of this kind, using the counter ``turn`` to select its target role and its variant.
+
+    Consecutive values of ``turn`` go through all roles that the kind can target, and all its variants.
+    """
     drafts = [kind.draw(rng, cluster) for _ in range(ROLE_DRAWS)]
     by_role = {draft.targets[:1]: draft for draft in drafts}
     role = sorted(by_role)[turn % len(by_role)]
@@ -206,10 +224,11 @@ def dealt_schedule(
     lasting_s: float | None = None,
     first_turns: Mapping[str, int] | None = None,
 ) -> tuple[Fault, ...]:
-    """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
+    """Schedule the faults for a run of ``chaos --budget``: cycle through ``kinds`` until the run is full.
 
-    A kind that waits for a node to join comes only once, since a late one would prolong the run. So does a *mild* kind,
-    which takes no voter: it would always fit, and slow the whole run down. But moves should meet every other fault.
+    Each fault is placed as early as it fits. A kind that waits for a node to join is used only once, since a late one
+    would prolong the run. A *mild* kind, which makes no voter unavailable, is also used only once: it would always fit,
+    and slow the whole run down. Shard moves are an exception, because they should overlap every other fault.
     """
     faults = list(fixed)
     waiting = deque(kinds)
@@ -243,7 +262,11 @@ def dealt_schedule(
 
 
 def _hindrance(mild: Fault, others: Sequence[Fault], cluster: ClusterShape) -> int:
-    """Rate how other faults keep a mild one from firing. A dead node sends nothing, and forgets what it counted."""
+    """Return a score for how much the overlapping faults in ``others`` would keep ``mild`` from showing an effect.
+
+    ``mild`` is a fault that makes no voter unavailable. Faults that end processes weigh most, because a dead node sends
+    nothing, and loses its counters of effects.
+    """
     at_once = (other for other in others if other.start_s < mild.end_s and mild.start_s < other.end_s + RECOVER_S)
     return sum(
         1 + KINDS[other.kind].lost(other, cluster) ** 2 * (Ability.PROCESS in KINDS[other.kind].needs)
@@ -276,9 +299,9 @@ def steady_schedule(
 
 
 def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
-    """Extend every second long fault that deposes a leader, starting with the first, until another node leads.
+    """Mark every second long fault that deposes a leader, starting with the first, to last until another node leads.
 
-    The short ones stay short, because they test what happens around an election timeout.
+    Short faults are not extended, because they test what happens around an election timeout.
     """
     able = [f for f in faults if f.kind in DEPOSING and "leader" in f.targets and f.duration_s >= CUT_S[1][0]]
     bounds_s = {fault.number: milli(min(FAILOVER_S_MAX, end_s - fault.start_s)) for fault in able[::2]}
@@ -329,7 +352,11 @@ def _placed(draft: Draft, kind: str, number: int, start_s: float, duration_s: fl
 
 
 def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
-    """Whether ``fault`` can be added to ``others`` without breaking the module's invariant or another limit."""
+    """Whether ``fault`` can be scheduled in addition to ``others`` without exceeding a limit.
+
+    The main limits are the number of simultaneous faults, and the number of voters that the cluster can afford to lose
+    (see the module docstring).
+    """
     if sum(overlaps(fault, other, 0.0) for other in others) >= AT_ONCE_MAX:
         return False
     if isinstance(KINDS[fault.kind], Moves) and any(o.kind == fault.kind and overlaps(fault, o, 0.0) for o in others):
@@ -357,7 +384,10 @@ QUIET_S = (1.5, 8.0)
 bounds QUIET_S.
 """
 TWO_PHASE_QUIET_SHARE = 0.35
-"""A transaction across groups needs a leader in each, which faults that follow one another seldom leave it."""
+"""The fraction of a run that is free of faults at its end, if the workload has transactions across Raft groups.
+
+Such a transaction needs a leader in each of its groups, which is seldom the case while faults follow one another.
+"""
 TIMEOUT_S = (0.7, 2.5)
 """The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
 
@@ -400,15 +430,17 @@ def draw(
     first_turns: Mapping[str, int] | None = None,
     idle_faults: Sequence[str] | None = None,
 ) -> tuple[Plan, list[PlannedOperation]]:
-    """Draw a plan and its operations. The same arguments give the same bytes.
+    """Draw the plan of a chaos run and its client operations. The same arguments always give the same result.
 
-    ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace
-    the nodes' drawn settings, ``every_s`` the drawn pace of faults, and ``lasting_s`` their drawn durations.
-    ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
-    settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
-    names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
-    With ``is_two_phase``, clients get the longest timeout and a longer quiet period. The last two arguments are
-    those of a budget's ``Deal``.
+    ``kinds`` are the kinds of faults that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings``
+    replace the nodes' drawn settings, ``every_s`` the drawn interval between faults, and ``lasting_s`` their drawn
+    durations. ``without`` names operations that the system lacks.
+
+    With ``default_clients``, every third client has the default settings of dkv's Python clients. With
+    ``rough_callers``, every fourth client instead uses plain HTTP and breaks connections off. ``beside`` names
+    additional workloads that run at the same time. With ``is_dealt``, the faults cycle through ``kinds`` (see
+    ``dealt_schedule``). With ``is_two_phase``, clients get the longest timeout and a longer fault-free period at the
+    end. The last two arguments are the fields of the same names in ``dealing.Deal``.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     # So that 60 and 60.0 give the same plan.
@@ -476,7 +508,10 @@ def _outlasting(chaos_s: float) -> list[Fault]:
 
 
 def _stranding(names: Sequence[str], kinds: Sequence[str], chaos_s: float, *, is_dealt: bool) -> list[Fault]:
-    """Return the long cut of a run with watchers. A dealt run may spend all its time on that, since others follow."""
+    """Return a list with the long isolation of a follower that tests watchers, or an empty list if the run gets none.
+
+    A run of ``chaos --budget`` (``is_dealt``) may spend all its time on that fault, because other runs follow it.
+    """
     least_s = WARM_UP_S + STRANDED_S if is_dealt else STRANDED_CHAOS_S_MIN
     if WATCH.name not in names or IsolateFollower.name not in kinds or chaos_s < least_s:
         return []

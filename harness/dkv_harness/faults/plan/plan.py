@@ -24,25 +24,37 @@ VERSION = 1
 DEFAULTS_EVERY = "default_clients_every"
 """The key in ``Plan.mix`` whose value ``n`` means that every n-th client has default settings (``has_defaults``)."""
 ROUGH_EVERY = "rough_callers_every"
-"""The same for rough callers (``is_rough``). A plan without it has none."""
+"""The key in ``Plan.mix`` whose value ``n`` means that every n-th client is a rough caller (``is_rough``).
+
+Such a client uses plain HTTP and breaks connections off. A plan without this key has none.
+"""
 SINGLE_TRIES_EVERY = "single_tries_every"
-"""The same for clients that send no ids and repeat nothing (``tries_once``)."""
+"""The key in ``Plan.mix`` whose value ``n`` means that every n-th client sends no request ids and never retries.
+
+See ``Plan.tries_once``.
+"""
 BESIDE = "workloads_beside"
 """The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
 IDLE_FAULTS = "idle_faults"
-"""The key in ``Plan.mix`` of a run that ends with an idle phase. It lists the kinds that hit the leader then."""
+"""The key in ``Plan.mix`` that marks a run that ends with an idle phase.
+
+Its value lists the kinds of faults that are injected into the leader during that phase.
+"""
 EPISODES = "episodes"
-"""The key in ``Plan.mix`` of a run's ``Episodes``. Such a plan has no ``faults``."""
+"""The key under which ``Plan.mix`` stores a run's ``Episodes`` (steps that interrupt Raft activities).
+
+A plan that has this key has no timed ``faults``.
+"""
 STEP_S = 1.5
-"""The usual duration of a step of an episode, with its share of the healing."""
+"""The usual duration of one ``Step`` in a run of episodes, including its share of the time for healing."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
-    """A planned operation, which is a line of operations.jsonl: ``[0.013, 2, "write", "k4", "v7"]``.
+    """A planned client operation, stored as one line of operations.jsonl: ``[0.013, 2, "write", "k4", "v7"]``.
 
     ``time_s`` is when it should begin. ``value`` is what is written, appended or added, the amount of an increment, or
-    None for a read or delete. The expected version of a cas is not planned: the run takes the last one that clients
-    saw.
+    None for a read or delete. The expected version of a compare-and-set is not planned. At run time, it is the last
+    version that the clients have seen.
     """
 
     time_s: float
@@ -111,7 +123,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def work(self) -> Workload:
-        """The record of ``workload``."""
+        """The ``Workload`` object for the name in ``self.workload``."""
         return WORKLOADS[self.workload]
 
     def has(self, workload: Workload) -> bool:
@@ -123,12 +135,17 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return every is not None and client % int(every) == 0
 
     def is_rough(self, client: int) -> bool:
-        """Whether the client of this number is a rough caller, which speaks plain HTTP and breaks connections off."""
+        """Whether the client with this number is a *rough caller*: it uses plain HTTP and deliberately aborts
+        connections.
+        """
         every = self.mix.get(ROUGH_EVERY)
         return every is not None and client % int(every) == 0
 
     def tries_once(self, client: int) -> bool:
-        """Whether the client of this number repeats nothing. A retry that succeeds would hide a false refusal."""
+        """Whether the client with this number never retries a request.
+
+        Such clients are needed because a successful retry would hide that a node wrongly reported a write as refused.
+        """
         every = self.mix.get(SINGLE_TRIES_EVERY)
         return every is not None and client % int(every) == 1
 
@@ -211,7 +228,9 @@ def with_faults(pair: Pair, numbers: Collection[int]) -> Pair:
 
 
 def with_steps(pair: Pair, numbers: Collection[int]) -> Pair:
-    """Return the plan with only the steps of these numbers. They are all run, however long that takes."""
+    """Return the plan with only the episode steps that have these numbers. All of them are run, without a
+    time limit.
+    """
     plan, operations = pair
     episodes = plan.episodes
     assert episodes is not None, "the plan has no steps"

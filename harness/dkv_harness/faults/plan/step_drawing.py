@@ -1,7 +1,8 @@
-"""Draws the steps of a run with episodes from a seed, using only the kinds of fault that are allowed.
+"""Draws from a seed the steps of a run of episodes, using only the allowed kinds of faults.
 
-A run has only some dozen steps, and independent draws would leave most combinations out. So each choice is dealt from a
-shuffled deck, in which no option recurs before all have come.
+An episode is a series of steps that interrupt Raft activities (see ``steps``). A run has only a few dozen steps, and
+independent draws would leave most combinations out. So each choice is drawn without replacement: no option repeats
+before all have been used.
 """
 
 from __future__ import annotations
@@ -39,9 +40,15 @@ from dkv_harness.interfaces import MessageKind as Message
 T = TypeVar("T")
 
 ISOLATION = (IsolateLeader.name, IsolateFollower.name)
-"""Every interruption needs both kinds, because it ends with a cut of all links."""
+"""The faults that isolate a leader and a follower.
+
+A step can interrupt a Raft activity only if both are allowed, because an interruption ends by cutting all links.
+"""
 PORTABLE = (*ISOLATION, Kill.name, Pause.name)
-"""The kinds for other stores. Electing by majority does not imply that they tolerate a node that fails only in part."""
+"""The kinds of faults that episodes may use on stores other than dkv.
+
+Partial failures of a node are left out, because a store that elects by majority need not tolerate them.
+"""
 
 NODE_FAULT_KINDS: Mapping[NodeFault, tuple[str, ...]] = {
     NodeFault.ISOLATED: ISOLATION,
@@ -64,20 +71,30 @@ OBSTACLE_KINDS: Mapping[Obstacle, tuple[str, ...]] = {
     Obstacle.SLOW_DISK: (SlowFsync.name,),
     Obstacle.CRASH: (KillAtPoint.name,),
 }
-"""The kinds that each fault needs. It is recorded as the first of them."""
+"""The catalog's kinds of faults that must be allowed for each ``NodeFault`` or ``Obstacle`` to be used.
+
+The fault is recorded under the name of the first of these kinds.
+"""
 
 FREQUENT_FAULTS = {NodeFault.ISOLATED: 16, NodeFault.KILLED: 2, NodeFault.LATE: 6, NodeFault.FULL_DISK: 2}
 FREQUENT_LEADER_FAULTS = {NodeFault.ISOLATED: 2, NodeFault.LATE: 2, NodeFault.HUNG_DISK: 2}
 FREQUENT_OBSTACLES = {Obstacle.DROP: 3, Obstacle.DELAY: 3}
-"""How many times as often as the others these come."""
+"""The weights with which these faults are drawn. A fault that is not listed has the weight 1."""
 STEP_TYPES = (*["interruption"] * 5, *["leader's fault"] * 2, *["new majority"] * 2)
-"""A node that fails only in part does the most harm as a leader, so these steps have their own deck of faults."""
+"""The types of steps in an episode, each repeated according to its weight.
+
+Steps of the type "leader's fault" draw their faults with separate weights, because a partially failed node does the
+most harm as the leader.
+"""
 RESTARTS = (*[Restart.NONE] * 30, Restart.ONE, Restart.ONE, Restart.ALL)
-"""A restart takes as long as several steps without one."""
+"""The choices for whether a step restarts nodes, each repeated according to its weight.
+
+Restarts are rare, because one takes as long as several steps without a restart.
+"""
 STEPS = (6, 8, 10, 12)
-"""The lengths of an episode."""
+"""The choices for the number of steps in an episode."""
 STEP_S_MIN = 0.25
-"""A plan has enough steps for a machine on which they take only this long."""
+"""The assumed minimum duration of a step. A plan gets enough steps to fill its run even at this speed."""
 STEPS_MAX = 20_000
 """The most steps of a plan, which last for hours. It keeps plan.json to a few megabytes."""
 
@@ -89,7 +106,10 @@ _SNAPSHOT = (Message.SNAPSHOT_NOTICE, Message.SNAPSHOT_PULL, Message.SNAPSHOT_CH
 
 @dataclass(frozen=True, slots=True)
 class _Parts:
-    """What an activity consists of. One without ``messages`` is never interrupted. ``points`` are prefixes."""
+    """Describes one Raft ``Activity``: the kinds of faults that it needs, its subjects, messages and crash points.
+
+    An activity without ``messages`` is never interrupted. ``points`` are prefixes of the names of crash points.
+    """
 
     kinds: tuple[str, ...]
     subjects: tuple[Subject, ...]
@@ -101,7 +121,7 @@ _ANY = (Subject.FOLLOWER, Subject.LEADER)
 _FOLLOWER = (Subject.FOLLOWER,)
 _NOT_LEADER = (Subject.FOLLOWER, Subject.FAULTY)
 _MEMBERS = (Add.name, Remove.name)
-"""Healing undoes a change of the members, and so needs both of these kinds."""
+"""The kinds of faults that any membership change needs. Both are needed, because healing reverses the change."""
 _PARTS = {
     Activity.REQUESTS: _Parts((), _ANY, (*_APPEND, *_READ), ("append", "send", "answer", "apply")),
     Activity.ELECTION: _Parts((), _FOLLOWER, (Message.PRE_VOTE_REPLY, *_VOTE, *_APPEND), ("vote", "append")),
@@ -124,10 +144,15 @@ _INTERRUPTED = (
     Activity.REMOVAL,
     Activity.LEAVE,
 )
-"""A change of members is rare, because it or its healing starts a node, which takes as long as three other steps."""
+"""The Raft activities that steps interrupt, each repeated according to its weight.
+
+Membership changes are rare, because the change or its healing starts a node, which takes as long as three other steps.
+"""
 _MISSED = (*[Activity.REPLACEMENT] * 2, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
-"""The changes that a faulty node misses as a whole. The second step of every second episode has one. Only after a
-replacement does that node form a majority with nodes that it does not know.
+"""The membership changes that a step runs to completion while a faulty node misses them, repeated by weight.
+
+The second step of every second episode has such a change. Only after a replacement does the faulty node later form a
+majority with nodes that it does not know.
 """
 
 KINDS_USED = frozenset(
@@ -141,13 +166,16 @@ KINDS_USED = frozenset(
 
 
 def usable(kinds: Collection[str], *, is_dkv: bool) -> tuple[str, ...]:
-    """Return those of these kinds that episodes can use. It is empty if they cannot keep a node out of a majority."""
+    """Return the kinds of faults in ``kinds`` that episodes can use.
+
+    The result is empty if none of them can keep a node out of a majority.
+    """
     found = tuple(kind for kind in kinds if kind in (KINDS_USED if is_dkv else PORTABLE))
     return found if _node_faults(found) else ()
 
 
 def interruptions(kinds: Collection[str]) -> list[tuple[Activity, Obstacle]]:
-    """Return the pairs that steps with these kinds can have."""
+    """Return every (Raft activity, interrupting fault) pair that is possible with these kinds of faults."""
     return [*itertools.product(dict.fromkeys(_interrupted(kinds)), _allowed(OBSTACLE_KINDS, kinds))]
 
 
@@ -163,7 +191,11 @@ def _allowed(needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list
 
 
 def _node_faults(kinds: Collection[str]) -> list[NodeFault]:
-    """One kind of isolation is enough for a node's fault, since a step can aim it at the leader or at a follower."""
+    """Return the ``NodeFault`` values that are possible with these kinds of faults.
+
+    One of the two kinds of isolation is enough, since a step can then aim the isolation at the leader or at a follower,
+    whichever is allowed.
+    """
     has_isolation = not set(ISOLATION).isdisjoint(kinds)
     return _allowed(NODE_FAULT_KINDS, [*kinds, *ISOLATION] if has_isolation else kinds)
 
@@ -189,7 +221,9 @@ class _Drawer:
         self._faults = _weighted(_node_faults(kinds), FREQUENT_FAULTS)
         self._leader_faults = _weighted(_node_faults(kinds), FREQUENT_LEADER_FAULTS)
         self._lasting_faults = [fault for fault in self._faults if fault is not NodeFault.PAUSED] or self._faults
-        """A pause ends with its step, because it delays every poll."""
+        """The node faults that may last beyond their step. Pauses are left out, because a paused node delays every
+        poll.
+        """
         self._isolations = [kind for kind in ISOLATION if kind in kinds]
         self._obstacles = _weighted(_allowed(OBSTACLE_KINDS, kinds), FREQUENT_OBSTACLES)
         self._restarts = RESTARTS if Kill.name in kinds else (Restart.NONE,)
@@ -252,7 +286,11 @@ class _Drawer:
         return msgspec.structs.replace(step, activity=activity, subject=subject)
 
     def _with_interruption(self, step: Step, done: Collection[Activity | None]) -> Step:
-        """An episode adds one node at most, and removes one at most, so that healing stays short."""
+        """Return ``step`` with a randomly drawn Raft activity, and a fault that interrupts it.
+
+        ``done`` has the episode's earlier activities. An episode adds at most one node and removes at most one, so that
+        healing stays short.
+        """
         if not self._interrupted:
             return step
         activity = self._deal("interrupted", self._interrupted)

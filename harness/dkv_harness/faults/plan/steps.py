@@ -26,7 +26,7 @@ class Activity(StrEnum):
     REPLACEMENT = "replacement"
     """A new node joins, and a healthy one is removed."""
     RETIREMENT = "retirement"
-    """The leader hands over, and is removed at once."""
+    """The leader transfers its leadership, and is then immediately removed from the cluster."""
 
 
 ADDING = (Activity.JOIN, Activity.REPLACEMENT)
@@ -46,7 +46,7 @@ class Obstacle(StrEnum):
     """The fault that interrupts an activity. All links then fail, so that the activity stays where it is."""
 
     CUT = "cut links"
-    """Nothing but that failure of the links."""
+    """The activity is interrupted only by cutting all links, with no other fault before that."""
     DROP = "dropped messages"
     HOLD = "late messages"
     DELAY = "slow links"
@@ -56,7 +56,7 @@ class Obstacle(StrEnum):
 
 
 class NodeFault(StrEnum):
-    """What keeps a node out of the majority. The value completes the sentence "n2 ..."."""
+    """A fault that keeps a node out of the majority. Each value is a phrase for reports, as in "n2 is isolated"."""
 
     ISOLATED = "is isolated"
     """Its messages are dropped, in both directions. Its connections may stay open."""
@@ -65,7 +65,11 @@ class NodeFault(StrEnum):
     DEAF = "receives nothing"
     MUTE = "sends nothing"
     LATE = "is isolated, with a slow clock and late messages"
-    """A leader then takes long to notice, and gets old replies after another has been elected."""
+    """The node is isolated, its clock runs slow, and its messages are delayed.
+
+    A leader with this fault is slow to notice its isolation, and receives old replies after another leader has been
+    elected.
+    """
     KILLED = "is killed"
     PAUSED = "is paused"
     HUNG_DISK = "has a hung disk"
@@ -78,15 +82,16 @@ class Restart(StrEnum):
 
     NONE = "none"
     ONE = "one"
-    """A node that was in the previous majority too, so that the new one depends on its disk."""
+    """Restart one node that was also in the previous majority, so that the new majority depends on that node's disk."""
     ALL = "all"
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An activity, perhaps interrupted, after which only a bare majority is left and must serve.
+    """One step of an episode: run a Raft activity, perhaps interrupt it, and check that a minimal majority serves.
 
-    ``number`` identifies the step in the reports, also when others are taken out of the plan. The cluster is healed
-    between two steps of different ``episode``s.
+    All nodes outside that majority get faults. ``number`` identifies the step in the reports, and stays the same when
+    other steps are removed from the plan. The cluster is healed between two steps that have different ``episode``
+    values.
     """
 
     number: int
@@ -94,21 +99,30 @@ class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     activity: Activity | None = None
     subject: Subject = Subject.FOLLOWER
     obstacle: Obstacle | None = None
-    """None lets the activity finish, so that the faulty nodes miss all of it."""
+    """The fault that interrupts the activity. With None, the activity finishes, and the faulty nodes miss all of it."""
     at: str = ""
-    """The type of message that the obstacle hits, or the crash point."""
+    """The type of Raft message that the interrupting fault (``obstacle``) affects, or the name of its crash point."""
     is_narrow: bool = False
-    """Whether the obstacle is only on the subject's links."""
+    """Whether the interrupting fault (``obstacle``) affects only the links of the node that the activity is about."""
     stage: int = 1
-    """How far the activity gets: the number of changes in the nodes' states, or of polls after the obstacle hit."""
+    """How far the activity gets before it is stopped.
+
+    It counts the changes in the nodes' states, or the status polls after the interrupting fault has taken effect.
+    """
     requests: int = 3
     """How many writes and reads are sent during the activity."""
     recovers_unaided: bool = False
-    """Whether the healthy nodes must first serve without further faults. An election would free a stuck node."""
+    """Whether the healthy nodes must serve requests before any further fault is injected.
+
+    A further fault could cause an election, which would free a stuck node and so hide the bug.
+    """
     trims_log: bool = False
-    """Whether the log is trimmed after a change that has finished, so that the faulty nodes get it in a snapshot."""
+    """Whether the log is trimmed after a completed membership change, so that faulty nodes learn of it by snapshot."""
     keeps_leader: bool | None = None
-    """Whether the leader is in the majority; None leaves that open. If it is not, it gets the first ``faults``."""
+    """Whether the current leader is part of the majority that must serve. None means that either is allowed.
+
+    If the leader is not part of it, the leader gets the first fault in ``faults``.
+    """
     choice: float = 0.0
     """A number from 0 to 1 that selects among the possible majorities."""
     faults: tuple[NodeFault, ...] = (NodeFault.ISOLATED,)
@@ -117,10 +131,11 @@ class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Episodes(msgspec.Struct, frozen=True, kw_only=True):
-    """The steps of a run. ``kinds`` are the catalog's kinds of fault that they may use.
+    """The steps of a run of episodes. ``kinds`` are the catalog's kinds of faults that the steps may use.
 
-    A drawn plan has more steps than fit into its duration. In a replay ``is_timed`` is false, and all of them are run.
-    ``limits`` are dkv's settings for small appends, files and logs, for nodes that know them.
+    A drawn plan has more steps than fit into its duration. In a replay ``is_timed`` is false, and all steps are run.
+    ``limits`` are dkv settings that make appends, files and logs small. They are applied only if the nodes' version
+    supports them.
     """
 
     kinds: tuple[str, ...]

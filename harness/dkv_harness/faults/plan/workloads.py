@@ -1,6 +1,6 @@
-"""Each workload of ``chaos`` as one record of what it does, needs and checks. Plans and the help follow from it.
+"""Defines each workload of ``chaos``: what it does, needs and checks. Plans and the help text are derived from this.
 
-The command line imports this module, so it imports nothing of the testbed.
+The command line imports this module, so it imports nothing else from the testbed.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ KEY_OPERATIONS_MAX = 1000
 LIST_OPERATIONS_MAX = 160
 """The most operations on a key that holds a list. It is lower because each operation transfers the whole list."""
 STORE_OPERATIONS_MAX = 200
-"""The most operations on a plan's key that stands for several keys of the store. It is lower because these keys are
-checked together, and again after each change.
+"""The maximum number of operations on a planned key that stands for a group of several keys in the store.
+
+It is lower than ``KEY_OPERATIONS_MAX`` because these keys are checked together, and again after each change.
 """
 
 
@@ -43,14 +44,17 @@ class Calls(Enum):
 
 
 class Turn(Enum):
-    """When a budget has a workload."""
+    """How ``chaos --budget`` schedules a workload: in a run of its own, or alongside another workload."""
 
     OWN_RUN = auto()
     BESIDE_REGISTERS = auto()
     BESIDE_SOME = auto()
-    """Its clients keep a pace of their own, and are too heavy to share a run with another of this kind."""
+    """The workload runs alongside the main workload in some runs, at its own request rate.
+
+    It is so CPU-heavy that a run has at most one workload of this type.
+    """
     BESIDE_ALL = auto()
-    """It can share a run with any workload."""
+    """The workload can run alongside any main workload."""
 
 
 _ON_REGISTERS = {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)}
@@ -71,17 +75,19 @@ class Workload:
     model: str = "register"
     """The checker's model that judges the history."""
     check: str = ""
-    """The check that judges what it does outside the history."""
+    """The name of the additional check for the workload's operations that are not recorded in the history."""
     turn: Turn = Turn.OWN_RUN
 
     @property
     def is_on_registers(self) -> bool:
-        """Whether the history shows what each key of the store holds."""
+        """Whether the workload uses each key as a plain register, so that the history shows the value of every key."""
         return self.calls is Calls.PLAIN and self.model == "register"
 
     @property
     def has_isolation(self) -> bool:
-        """Whether it is judged by the system's level of isolation, or by ``--promise``."""
+        """Whether the workload is checked against a transaction isolation level: the system's own, or that of
+        ``--promise``.
+        """
         return self.needs == "transaction"
 
 

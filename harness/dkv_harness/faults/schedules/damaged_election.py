@@ -23,24 +23,34 @@ if TYPE_CHECKING:
     import random
 
 BEHIND_S = (0.4, 1.0)
-"""Range of the time for which the lagging followers are down in step 1: enough to miss a hundred writes."""
+"""The range of the time for which some followers are down at the start of ``damaged-election``.
+
+It is enough for them to miss a hundred writes.
+"""
 START_S = 10.0
-"""How long the nodes of step 3 may take to answer or to exit. Each needs a second of processor time, which takes much
-longer on a busy machine.
+"""The timeout for the damaged node and the lagging nodes to answer or exit after they are restarted.
+
+Each needs a second of CPU time, which takes much longer on a busy machine.
 """
 ELECTION_S = 2.5
 LAST_S = 0.5
-"""ELECTION_S is the time that the nodes of step 3 get to elect a leader, if they can: two election timeouts. If they
-have all started by the end of the planned duration, which includes that time, ``probe`` waits only LAST_S more.
+"""ELECTION_S is the time that the restarted damaged and lagging nodes get to elect a leader: two election timeouts.
+
+The fault's planned duration includes that time. If all these nodes have started by its end, ``probe`` waits only LAST_S
+longer.
 """
 SERVING_S = 0.7
-"""The time for clients to read from a leader that these nodes elect, and to overwrite the data that it lacks."""
+"""How long clients may use a leader that the damaged and lagging nodes have elected.
+
+In this time they read from it, and overwrite the data that it lacks.
+"""
 
 
 class DamagedElection(Corruption):
-    """Runs the three steps in the module docstring, with a random kind of damage.
+    """A fault that holds an election among lagging followers and a node with a damaged file, while the others are down.
 
-    The parameter ``behind_s`` is the length of step 1.
+    The module docstring lists its three steps. The kind of damage is random. The parameter ``behind_s`` is how long the
+    lagging followers miss writes (step 1).
     """
 
     name = "damaged-election"

@@ -31,20 +31,28 @@ if TYPE_CHECKING:
 
 WRITES = 24
 WRITE_BYTES = 400_000
-"""The first leader's tail is WRITES writes of WRITE_BYTES each. Together they are twice what one AppendEntries holds (4
-MiB), and they are more entries than the second leader appends before the testbed detects it.
+"""The isolated first leader is sent WRITES writes of WRITE_BYTES each, which form the uncommitted tail of its log.
+
+Together they are twice what one AppendEntries holds (4 MiB). They are also more entries than the second leader appends
+before the testbed detects it.
 """
 DELAY_S = (0.1, 0.18)
-"""Range of the link delay between the other nodes during step 2, so that the second leader is killed before its first
-appends leave. With longer delays two candidates would block each other for ever.
+"""The range of the link delay between the other nodes while they elect the second leader (step 2).
+
+The delay lets the testbed kill that leader before its first appends are delivered. With longer delays, two candidates
+would block each other forever.
 """
 RATE_BYTES_S = (5_000_000, 8_000_000)
-"""Range of the bandwidth in step 3. A full append then takes most of a second, which is less than the 1.2 s after which
-a leader without replies steps down.
+"""The range of the link bandwidth when the first leader rejoins and leads again (step 3).
+
+A full AppendEntries then takes most of a second, which is less than the 1.2 s after which a leader without replies
+steps down.
 """
 REPLICATE_S = 1.8
-"""The longest duration of step 4. It is enough to replicate one append of the tail and to observe the resulting commit
-index, but not to replicate the whole tail.
+"""The maximum time for which the re-elected first leader replicates its old entries before it is killed (step 4).
+
+It is enough to replicate one AppendEntries and to observe the resulting commit index, but not to replicate all old
+entries.
 """
 AFTER_S = 3.0
 """How long the nodes are polled at the end, while the second leader restarts and is elected."""
@@ -52,7 +60,7 @@ NO_SUCCESSOR = "no other node took over from"
 
 
 class FigureEight(Kind):
-    """Runs the five steps in the module docstring.
+    """A fault that reproduces figure 8 of the Raft paper, in the five steps that the module docstring lists.
 
     Its parameters are ``delay_s`` (drawn from DELAY_S) and ``rate_bytes_s`` (drawn from RATE_BYTES_S).
     """
@@ -91,8 +99,9 @@ class FigureEight(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=was_felt)
 
     async def _tails(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str | None:
-        """Steps 1 and 2: give ``first`` a long tail and pause it, then kill the next leader, whose tail is short.
+        """Give two successive leaders uncommitted log entries that no other node has (steps 1 and 2).
 
+        The leader ``first`` gets many such entries and is paused. The next leader is killed while it has only a few.
         Returns that leader's name, or None if none was elected.
         """
         slow = Shape(delay_s=fault.parameters["delay_s"])

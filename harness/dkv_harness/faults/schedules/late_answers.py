@@ -1,11 +1,11 @@
-"""The fault ``late-answers`` delivers append replies of a leader's earlier term, after its log was overwritten.
+"""The fault ``late-answers`` delivers append replies from a leader's earlier term, after its log was overwritten.
 
-1. The leader has a log tail that one follower acknowledges, but the network holds those replies back (Raft §2).
-2. Another node becomes leader, and the first leader and that follower discard the tail.
+1. One follower acknowledges the leader's newest entries, but the network holds those replies back (Raft §2).
+2. Another node becomes leader, and the first leader and that follower discard these entries.
 3. The first node leads again, and its appends reach only one other node.
 4. The old replies arrive.
 
-A leader that counts them sees a majority for entries that only two of five nodes have.
+A leader that counts the old replies sees a majority for entries that only two of five nodes have.
 """
 
 from __future__ import annotations
@@ -27,19 +27,27 @@ if TYPE_CHECKING:
 WRITES = 60
 WRITE_BYTES = 100
 AT_ONCE = 3
-"""The first leader's tail is AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. It is longer than what
-the second leader appends before it hands the leadership back, so the old replies cover the indexes of the first
-leader's new entries.
+"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+
+These are more entries than the second leader appends before it transfers the leadership back. The delayed replies to
+them therefore cover the log indexes of the first leader's new entries.
 """
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
-"""Holds append replies back for longer than the fault lasts. They are delivered as soon as the link's shape changes."""
+"""The link fault that delays append replies for longer than the whole fault lasts.
+
+The replies are delivered as soon as this link fault is changed or removed.
+"""
 APPENDS_DROPPED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(loss=1.0)})
 OBSERVE_S = 1.5
 """Time to observe what the leader commits, and for the others to elect another leader (0.6 to 1.2 s)."""
 
 
 class LateAnswers(Kind):
-    """Runs the four steps in the module docstring, with the current leader as the first. It has no parameters."""
+    """A fault that delivers append replies from a leader's earlier term after that leader's log was overwritten.
+
+    The module docstring lists its four steps. The current leader is the one that gets the late replies. The fault has
+    no parameters.
+    """
 
     name = "late-answers"
     family = Family.MESSAGES
@@ -73,9 +81,10 @@ class LateAnswers(Kind):
         return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=await was_held())
 
     async def _force_new_leader(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
-        """Run steps 1 and 2, with ``witness`` as the follower whose replies are held back.
+        """Hold back the append replies of the follower ``witness`` to the leader ``first``, and make ``others`` elect a
+        leader.
 
-        Returns the leader that the ``others`` elect. Raises Refused if they elect none.
+        These are steps 1 and 2 of the module docstring. Returns the new leader. Raises Refused if none is elected.
         """
         before = world.survey.term
         await world.links.shape(fault.number, {(witness, first): HELD})

@@ -27,13 +27,16 @@ if TYPE_CHECKING:
 WRITES = 60
 WRITE_BYTES = 600
 AT_ONCE = 3
-"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is as many as it
-accepts before it notices that it is cut off (1.2 s), and more than its successor gets from clients before being killed.
+"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+
+That is as many as it accepts before it notices that it is cut off (1.2 s). It is also more than its successor gets from
+clients before the successor is killed.
 """
 SHARED_S = 0.3
-"""How long those writes still reach the followers, while their replies are dropped. This leaves several appends' worth
-of entries that the first leader does not know to be committed. The successor therefore sends it these entries again
-before the two reach the index where their logs differ.
+"""How long the writes to the first leader still reach the followers, while the followers' replies are dropped.
+
+This leaves several appends' worth of entries that the first leader does not know to be committed. The successor
+therefore sends it these entries again, before the two reach the index where their logs differ.
 """
 TOGETHER_S = 0.7
 """How long the successor serves while it needs the deposed leader for a majority. It is less than the 1.2 s after which
@@ -42,8 +45,9 @@ a leader without a majority steps down.
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the survivors elect a leader."""
 SILENCE = Shape(loss=1.0)
-"""A shape that drops all messages. A cut would not do: when it ends, everything that the kernel has buffered
-arrives.
+"""The link fault that drops all messages.
+
+A cut is unsuitable, because when a cut ends, everything that the kernel has buffered is still delivered.
 """
 
 

@@ -32,7 +32,10 @@ than the 1.2 s after which a leader without replies steps down.
 """
 WRITE_BYTES = 600
 SENT_S = 0.5
-"""How long those writes still reach the followers. Then the leader is cut off, and only it gets the remaining ones."""
+"""How long the writes to the old leader still reach the followers.
+
+After that the leader is cut off, so the remaining writes are only in its own log.
+"""
 MORE_WRITES = 72
 """The number of writes sent to the new leader. It exceeds by several appends what the old leader accepted while it was
 cut off.

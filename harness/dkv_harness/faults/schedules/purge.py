@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     import random
 
 HASTE_S = 0.2
-"""The interval between removals, so that all are requested before the leader steps down (1.2 s)."""
+"""The interval between the requests to remove nodes. All are sent before the isolated leader steps down (1.2 s)."""
 REQUEST_TIMEOUT_S = 1.5 * HASTE_S
 """The timeout of each removal request. It exceeds HASTE_S, so that no other change can come between two removals."""
 APART_S = 2.0
-"""Time for the other side to elect a leader, and for writes on both sides."""
+"""How long the partition lasts for the majority side to elect a leader, and for both sides to receive writes."""
 
 
 class Purge(MembersKind):

@@ -20,27 +20,35 @@ if TYPE_CHECKING:
     import random
 
 SLOW = Shape(delay_s=0.25)
-"""The delay of the leader's probes, with which it confirms its leadership. It exceeds the 0.2 s after which a follower
-repeats its ReadIndex request, so that every round of probes has a request to answer.
+"""The link fault that delays the probe messages with which the leader confirms its leadership.
+
+The delay exceeds the 0.2 s after which a follower resends its ReadIndex request, so that every round of probes has a
+request to answer.
 """
 HELD = Shape(delay_s=30.0)
-"""Holds messages back for longer than the fault lasts. They are released when the shape changes."""
+"""The link fault that delays messages for longer than the whole fault lasts.
+
+The messages are delivered as soon as this link fault is changed or removed.
+"""
 LOST = Shape(loss=1.0)
 BEHIND_S = 1.5
 """The delay of AppendEntries to the follower after its last restart, which keeps it behind the other nodes."""
 ASKED_S = 0.6
 ANSWERED_S = 0.6
-"""ASKED_S is the wait for the follower's request to join a round of probes. ANSWERED_S is the wait for the follower to
-use the late reply.
+"""Two waits of the fault ``second-life``, which delays the reply to a follower's ReadIndex request.
+
+ASKED_S is the time for the leader to include that request in a round of leadership probes. ANSWERED_S is the time for
+the restarted follower to use the late reply.
 """
 FOLLOWS_S = 10.0
 """How long a node may take to start, find the leader and catch up, on a busy machine."""
 
 
 class SecondLife(Kind):
-    """Restarts a random follower twice, so that its second new process gets the ReadIndex reply meant for the first.
+    """A fault that restarts a random follower twice, so that a ReadIndex reply reaches the wrong incarnation.
 
-    It reserves all nodes, because the leader needs a majority throughout.
+    The process after the second restart gets the reply that was meant for the process after the first. The fault
+    reserves all nodes, because the leader needs a majority throughout.
     """
 
     name = "second-life"

@@ -25,8 +25,10 @@ if TYPE_CHECKING:
     import random
 
 DELAY_S = (0.12, 0.25)
-"""Range of the link delay while the new leader is elected. The delay gives the testbed time to detect the new leader
-and cut it off from one voter, before that voter has received anything from it but the request for a vote.
+"""The range of the link delay while the new leader is elected.
+
+The delay gives the testbed time to detect the new leader and cut it off from one voter. That voter must not yet have
+received anything from the new leader except the request for a vote.
 """
 WRITES_S = 0.8
 """How long the new leader's side runs before the old leader is reconnected to a voter. That is enough to commit a
@@ -37,11 +39,12 @@ AGAIN_S = 3.0
 
 
 class SplitChange(MembersKind):
-    """Isolates the leader and asks it to remove a follower.
+    """A fault that requests a membership change from both the isolated old leader and its successor.
 
-    Once the others have elected a new leader, it cuts one voter off from that leader, and asks the new leader to remove
-    the old one. Then it reconnects that voter to the old leader, which can thus be elected again. The parameter
-    ``delay_s`` is the link delay during the first election (DELAY_S).
+    It isolates the leader, and asks it to remove a follower. Once the others have elected a new leader, the fault cuts
+    one voter off from that leader, and asks the new leader to remove the old one. Then it reconnects that voter to the
+    old leader, which can thus be elected again. The parameter ``delay_s`` is the link delay during the first election
+    (DELAY_S).
     """
 
     name = "split-change"

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 ASKED_S = 0.3
 """Time for both candidates to ask for pre-votes. A follower that notices its leader's death asks within 50 ms."""
 HELD_S = 30.0
-"""A delay that is longer than the fault lasts. The messages are released when the shape changes."""
+"""A message delay that is longer than the whole fault lasts.
+
+The delayed messages are delivered as soon as the link's fault is changed or removed.
+"""
 OBSERVE_S = 1.5
 """Time for the votes, and to observe a wrongly elected leader, which steps down after 1.2 s without a majority."""
 LOST = Shape(loss=1.0)
@@ -76,9 +79,10 @@ class SplitVote(Kind):
 def _shapes(
     halves: tuple[list[str], ...], candidates: tuple[str, ...], also: dict[MessageKind, Shape]
 ) -> dict[Link, Shape]:
-    """Return link shapes that let only pre-votes pass between the halves, and deliver votes within a half twice.
+    """Return the link faults that cause a split vote between the two ``halves`` of the followers.
 
-    Only the candidates get replies to their pre-votes. ``also`` adds shapes to the links towards the candidates.
+    Only pre-votes pass between the halves, and votes within a half are delivered twice. Only the ``candidates`` get
+    replies to their pre-votes. ``also`` adds faults, by message type, to the links towards the candidates.
     """
     side = {name: number for number, half in enumerate(halves) for name in half}
     apart = {say: LOST for say in MessageKind if say not in PRE_VOTES}

@@ -33,8 +33,9 @@ if TYPE_CHECKING:
 WRITES = 100
 WRITE_BYTES = 100
 AT_ONCE = 3
-"""The leader is sent up to AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is more than it can
-accept in the time given, and each becomes a log entry of its own.
+"""The leader is sent up to AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+
+That is more than it can accept in the available time. Each write becomes a separate log entry.
 """
 ANSWERS_S = (0.5, 0.7)
 """Range of the delay of the followers' replies: about half the time after which a leader without replies steps down."""
@@ -42,25 +43,38 @@ UNDER_WAY = 50
 FLOW_S = 2.0
 """The leader is sent writes until it has UNDER_WAY uncommitted entries, but for at most FLOW_S on a busy machine."""
 MORE_S = 0.35
-"""How long further writes are sent after that. Their replies arrive only after the leader has made its checkpoint."""
+"""How long writes continue after the leader has reached UNDER_WAY uncommitted entries.
+
+The followers' replies to these writes arrive only after the leader has made its checkpoint.
+"""
 CONFIRMED_S = 1.5
-"""The longest wait for all delayed replies to arrive. After it, the leader's appends no longer match the followers'
-logs.
+"""The maximum wait for the followers' delayed replies to reach the leader.
+
+After this wait, the leader's appends no longer match the followers' logs.
 """
 APPEND_DELAY_S = 0.6
-"""The delay of appends, but not of snapshots, in step 4. A follower that drops its log gets no repair for this long."""
+"""The delay of AppendEntries messages while the leader offers its snapshot (step 4). Snapshots are not delayed.
+
+If a follower wrongly drops its log for the snapshot, the leader cannot repair that log for this long.
+"""
 SILENCE = Shape(loss=1.0)
 APPENDS_DELAYED = Shape(messages={MessageKind.APPEND_ENTRIES: Shape(delay_s=APPEND_DELAY_S)})
 WATCHED_S = 2.5
-"""The longest wait in step 5. It covers a rejected append, a snapshot and its effect, which take some link delays and a
-retry after one second.
+"""The maximum wait for a follower's log to become shorter, before the leader is killed anyway (step 5).
+
+It covers a rejected append, a snapshot and its effect, which take some link delays and a retry after one second.
 """
 AFTER_S = 2.0
 """How long the nodes are polled at the end, while the survivors elect a leader."""
 
 
 class ThinMajority(Kind):
-    """Runs the five steps in the module docstring. ``delay_s`` is the delay of the followers' replies (ANSWERS_S)."""
+    """A fault that makes the leader offer a minimal majority a snapshot older than their logs, and then kills the
+    leader.
+
+    The module docstring lists its five steps. The parameter ``delay_s`` is the delay of the followers' replies
+    (ANSWERS_S).
+    """
 
     name = "thin-majority"
     family = Family.PARTITION

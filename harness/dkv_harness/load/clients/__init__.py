@@ -1,1 +1,1 @@
-"""How users reach the nodes: addresses and credentials, connections, keys and replies."""
+"""How Locust's simulated users reach the nodes: addresses and credentials, connections, keys and replies."""

@@ -74,7 +74,9 @@ class Connection:
         return response
 
     def _ask(self, stream: socket.socket, request: bytes) -> bytes:
-        """Send a request, and return the first bytes of its reply; none if the server has closed the connection."""
+        """Send a request, and return the first bytes of its reply. The result is empty if the server closed the
+        connection.
+        """
         with suppress(*_CLOSED):
             if (sent := stream.send(request)) < len(request):
                 stream.sendall(request[sent:])
@@ -133,7 +135,10 @@ class Connection:
             self._timer = None
 
     def _on_timer(self) -> None:
-        """End the wait, unless the timer was started for an earlier request."""
+        """Handle the timeout timer: raise TimeoutError in the waiting greenlet if its deadline has passed.
+
+        If the timer was started for an earlier request, restart it for the remaining time instead.
+        """
         self._stop_timer()
         if self._waiting is None:
             return

@@ -1,4 +1,7 @@
-"""The rows under which a fleet reports to Locust. Their method tells them from a locustfile's rows of the same name."""
+"""The names under which ``FleetUser``, which simulates a fleet of service instances, reports in Locust's statistics.
+
+Their request method, ``FLEET``, distinguishes these rows from a locustfile's own rows of the same name.
+"""
 
 METHOD = "FLEET"
 FLAG = "flag"
@@ -12,4 +15,7 @@ WRITES = (WRITE, REGISTRATION, LOCK)
 OF_LOSSES = (REGISTRATION, LOCK)
 """The rows that report nothing after the fleet's start, unless something is lost."""
 NO_WAIT = (EXPIRY, METHOD)
-"""The one route whose times nobody waits for. They are no stall, and no part of the latency of all requests."""
+"""The (name, method) of the row in Locust's statistics that measures how late keys expire.
+
+No client waits for an expiry. So these times count neither as a stall nor towards the overall request latency.
+"""

@@ -19,13 +19,16 @@ RECHECK_S = 0.1
 late by RECHECK_S.
 """
 ANSWER_S = 1.0
-"""The timeout of a check. A slower node counts as silent; the others would soon hold an election without it."""
+"""The timeout of a health check. A slower node counts as unresponsive.
+
+The other nodes would soon hold an election without such a node.
+"""
 NOT_READY_S = 60.0
 SILENT_S = 600.0
-"""How long a node that is not ready, or silent, is excluded unless it passes a check.
+"""How long users avoid a node that is not ready, or that does not answer (SILENT_S), unless it passes a check.
 
-If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer, so that during an
-election users try the nodes that answer, and do not wait at the one that hangs.
+If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer time, so that
+during an election users try the nodes that answer, and do not wait for a node that hangs.
 """
 NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
 
@@ -49,7 +52,10 @@ class Health:
             self._avoid(node, status)
 
     def checked(self, node: str, status: int) -> None:
-        """Note a check's HTTP status, 0 for no reply. Any reply but 503 passes: proxies or old nodes may give 404."""
+        """Record the result of a node's health check. ``status`` is the HTTP status, or 0 if there was no reply.
+
+        Any reply other than 503 passes, because proxies or old nodes may answer with 404.
+        """
         if status in (0, 503):
             self._avoid(node, status)
         elif self._avoided_s.pop(node, None):
@@ -68,7 +74,7 @@ class Health:
         gevent.joinall([gevent.spawn(check_one, node) for node in nodes], raise_error=True)
 
     def renew(self) -> None:
-        """Exclude the avoided nodes again, after ``Nodes`` was replaced."""
+        """Reapply the exclusions of unhealthy nodes, after the client's node chooser (``Nodes``) has been replaced."""
         for node, seconds in self._avoided_s.items():
             self._nodes().exclude(node, time.monotonic(), seconds)
 

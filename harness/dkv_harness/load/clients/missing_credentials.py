@@ -1,7 +1,7 @@
-"""Recognizes requests of a locustfile's own HTTP client that a node's TLS or tokens have failed, and gives advice.
+"""Detects requests of a locustfile's own HTTP client that failed for lack of dkv's CA certificate or token.
 
-Only dkv's users get the cluster's credentials by themselves. Any other user may also send to other hosts, which must
-not see the token.
+It also produces advice for the user. Only the user classes that dkv provides get the cluster's credentials
+automatically. Any other user class may also send requests to other hosts, which must not see the token.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dkv_harness.load.clients.replies import Response
 from dkv_harness.load.clients.targets import Access
 
 COUNT = "missing credentials"
-"""The key under which a ``Window`` counts such requests."""
+"""The key under which a measurement ``Window`` counts the requests that failed for lack of credentials."""
 
 
 def is_cause(exception: object, response: object, url: object, nodes: Collection[str]) -> bool:

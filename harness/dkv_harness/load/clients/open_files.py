@@ -10,9 +10,15 @@ import sys
 from contextlib import suppress
 
 WANTED = 10_000
-"""What Locust asks for. If the hard limit is lower, Locust does not raise the soft one at all."""
+"""The limit on open files that Locust tries to set.
+
+If the hard limit is lower than this, Locust does not raise the soft limit at all.
+"""
 RESERVE = 32
-"""The files that raw users leave, so that the test can still poll the cluster and write its results."""
+"""The number of file descriptors that users with their own HTTP connections must leave free.
+
+The test needs them to poll the cluster and to write its results.
+"""
 MESSAGE = os.strerror(errno.EMFILE)
 REMEDY = f"raise the limit by `ulimit -n {WANTED}`, or divide the users by --processes"
 
@@ -32,7 +38,10 @@ def limit() -> int:
 
 
 def check_room() -> None:
-    """Raise OSError if only the RESERVE is left. A new file gets the lowest free number, which shows that."""
+    """Raise OSError if no more than ``RESERVE`` file descriptors are free.
+
+    The check opens a file: it gets the lowest free descriptor number, which shows how many are in use.
+    """
     with io.FileIO(os.devnull) as file:  # gevent's ``os.close`` would keep the file until the next turn of its loop.
         lowest_free = file.fileno()
     if limit() <= lowest_free + RESERVE:

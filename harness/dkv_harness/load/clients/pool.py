@@ -1,4 +1,6 @@
-"""``Pool`` lends a connection to each request, so that there are only as many as were in flight at once."""
+"""``Pool`` lends a connection to each request, so that no more connections exist than requests were in flight
+at once.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +12,18 @@ from dkv_harness.load.clients.connection import Connection
 from dkv_harness.load.clients.replies import Response
 
 OPENING_PATH = "/v1/kv/load?level=none"
-"""What a connection that is opened ahead asks for. After ``/readyz``, a node would serve all further requests of that
-connection by its slower handler (``dkv.api.lane``).
+"""The path of the first request on a connection that is opened before the load begins.
+
+``/readyz`` is not used, because a node would then serve all further requests on that connection with its slower handler
+(see ``dkv.api.lane``).
 """
 
 
 class Pool:
-    """The connections of users that send the same headers. A node has at most one for each of those users."""
+    """A pool of connections, shared by the Locust users that send the same headers.
+
+    It holds at most one connection to each node per user.
+    """
 
     def __init__(self, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
         self._tls = tls
@@ -27,7 +34,7 @@ class Pool:
         self.users = 0
 
     def join(self) -> None:
-        """Count another user."""
+        """Register one more Locust user with this pool."""
         self.users += 1
 
     def leave(self) -> None:
@@ -49,10 +56,10 @@ class Pool:
             idle.append(connection)  # After an error it has closed itself, and opens again on demand.
 
     def open_ahead(self, node: str, share: float) -> None:
-        """Open one more connection, unless ``node`` has enough for this share of the users.
+        """Open a connection to ``node`` before the load, unless the pool already has enough for ``share`` of the users.
 
-        Its first request reads the session tickets that follow a TLS handshake. Left unread, they would make the
-        idle socket readable, which ``Connection`` takes to mean that the node has closed it.
+        A first request is sent on it, to consume the session tickets that follow a TLS handshake. Left unread, they
+        would make the idle socket readable, which ``Connection`` takes to mean that the node has closed it.
         """
         if self._made[node] < share * self.users:
             connection = self._new(node)

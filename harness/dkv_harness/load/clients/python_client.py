@@ -22,22 +22,32 @@ from dkv_harness.load.clients.targets import Access
 OPENING_KEY = "load"
 SPREAD = "none"
 AT_LEADER = "weak"
-"""The levels of the gets that open connections: to all nodes in turn, and to the leader."""
+"""The read levels of the gets that are sent to open connections in advance.
+
+Gets at the level SPREAD go to all nodes in turn, and gets at AT_LEADER go to the leader.
+"""
 AHEAD_MAX = 256
-"""A ``Client`` keeps no more idle connections than this."""
+"""The maximum number of connections that are opened in advance. dkv's ``Client`` keeps no more idle connections."""
 FILES_PER_USER = 8
-"""Connections are opened ahead for one user in so many open files. A user may need one to each node."""
+"""The number of file descriptors that are budgeted per user when connections are opened in advance.
+
+A user may need a connection to each node.
+"""
 DIALS_MAX = 32
 """The most connections that are opened at once. Hundreds would wait for each other's handshakes until they time out."""
 
 _ANSWERED_BY: ContextVar[list[str]] = ContextVar("answered_by")
-"""The list of the current call. The client reports an answer within the greenlet or the task of its call."""
+"""The list that collects the addresses of the nodes that answer the current operation.
+
+A context variable works here because dkv's client reports an answer in the same greenlet or task that made the call.
+"""
 
 
 class PythonClient:
-    """A ``Client``, or an ``AsyncClient`` if ``is_async``. ``on_answer`` gets the address of each node that answers.
+    """Wraps dkv's ``Client``, or its ``AsyncClient`` if ``is_async``, for Locust users.
 
-    With ``expects_failover`` and TLS, each user gets a connection to every node ahead, since any may become the leader.
+    ``on_answer`` is called with the address of each node that answers. With ``expects_failover`` and TLS, a connection
+    to every node is opened in advance for each user, since any node may become the leader.
     """
 
     def __init__(
@@ -71,10 +81,12 @@ class PythonClient:
         self._opening = Semaphore()
 
     def open_ahead(self, level: str) -> None:
-        """Count another user, which reads at ``level``, and have the client open a connection for each user so far.
+        """Register a user that reads at ``level``, and make the client open a connection for each user registered so
+        far.
 
-        The client dials only when all its connections are in use, so this sends more and more gets at once. After a
-        failure it sends no more, since a cluster that does not serve should not hold up the test.
+        The client opens a connection only when all its connections are in use, so this sends growing numbers of
+        concurrent gets. After a failure it sends no more, since a cluster that does not serve should not delay the
+        test.
         """
         self._users = min(self._users + 1, AHEAD_MAX, open_files.limit() // FILES_PER_USER)
         with self._opening:

@@ -21,15 +21,27 @@ BATCH_BYTES_MAX = 512 * 1024
 """The limits of one batch when records are preloaded. They are well within what a node accepts."""
 QUICK_FILL_BYTES = 10_000_000
 FILL_BYTES_MAX = 100_000_000
-"""What dkv writes in about a second, and the most that is preloaded without ``--dkv-keys`` or a workload."""
+"""Sizes for preloading keys. QUICK_FILL_BYTES is the amount that dkv writes in about a second.
+
+FILL_BYTES_MAX is the maximum that is preloaded if neither ``--dkv-keys`` nor a workload is given.
+"""
 FILL_QUOTA_SHARE_MAX = 0.5
-"""The most of a store's quota that is preloaded unasked. A full store would refuse the test's writes."""
+"""The maximum fraction of a store's quota that is preloaded if the user has not asked for a number of keys.
+
+A full store would refuse the test's writes.
+"""
 RECORD_COST_BYTES_MIN = 1_000
-"""A smaller record takes about as long to write as one of this size."""
+"""The minimum size that a record counts as when the time for a preload is estimated.
+
+A smaller record takes about as long to write as one of this size.
+"""
 
 
 def fillable_keys(value_bytes: int, room_bytes: float = QUICK_FILL_BYTES) -> int:
-    """Return how many keys of this size fit ``room_bytes``. By default, those that are written in about a second."""
+    """Return how many keys with values of ``value_bytes`` fit into ``room_bytes``.
+
+    The default for ``room_bytes`` is the amount that dkv writes in about a second.
+    """
     return int(room_bytes // max(value_bytes, RECORD_COST_BYTES_MIN))
 
 
@@ -46,13 +58,14 @@ def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
 
 
 class Records:
-    """Chooses the keys of a workload's operations.
+    """Chooses the keys for the operations of a YCSB workload.
 
-    A draw picks a position in a list: first the ``loaded`` (preloaded) records, then this process's inserts in the
-    order of their acknowledgement. An insert's key is made of a separate number, which ``new`` gives out.
+    A key is drawn by picking a position in a list. That list has first the ``loaded`` (preloaded) records, and then
+    this process's inserts in the order of their acknowledgement. The key of an insert is built from a separate number,
+    which ``new`` allocates.
 
-    Remembering an insert takes eight bytes. ``infix`` is a unique string in the keys of the inserts, so
-    that they do not collide with those of other workers or earlier tests.
+    Remembering an insert takes eight bytes. ``infix`` is a unique string in the keys of the inserts, so that they do
+    not collide with those of other workers or earlier tests.
 
     If ``zipf`` is given, it replaces YCSB's own skew, and draws among as many records as were preloaded.
     """

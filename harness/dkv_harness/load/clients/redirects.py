@@ -1,7 +1,7 @@
-"""Finds the address at which this process reaches the leader that a redirect names.
+"""Translates the leader's address in a redirect into an address that this process can reach.
 
-A redirect has the address that the leader advertises. Behind published container ports or NAT, only other nodes can
-reach that address. So the addresses of ``--host`` are asked which node each leads to.
+A redirect contains the address that the leader advertises. Behind published container ports or NAT, only other nodes
+can reach that address. So each address in ``--host`` is queried to find out which node it belongs to.
 """
 
 from __future__ import annotations
@@ -22,16 +22,28 @@ from dkv_harness.load.clients.replies import document
 from dkv_harness.load.clients.targets import ASK_S, Access
 
 ASK_AGAIN_S = 5.0
-"""The shortest interval between two searches for the same leader. Meanwhile followers forward its requests."""
+"""The minimum interval between two attempts to find a reachable address of the same leader.
+
+In the meantime, followers forward the requests to that leader.
+"""
 FORWARD_S = 1.0
-"""How long a slot's requests are forwarded without a new redirect. A redirect then shows if the leader has changed."""
+"""How long requests for a slot of keys ask a follower to forward them, after a redirect to an unreachable leader.
+
+After that time a request is redirected again, which shows whether the leader has changed.
+"""
 AHEAD_S = 0.5
-"""How long the start of a test waits for advertised addresses. One that drops packets must not delay it for long."""
+"""How long the start of a test waits to find out whether the members' advertised addresses are reachable.
+
+It is short, so that an address that drops packets does not delay the start for long.
+"""
 NODE_HEADER = "x-dkv-node"
 
 
 class Redirects:
-    """The leaders' addresses for one cluster. ``listed`` has the addresses of ``--host``, except a load balancer's."""
+    """Finds the addresses at which this process can reach the leaders that one cluster's redirects name.
+
+    ``listed`` has the addresses from ``--host``, except for those of load balancers.
+    """
 
     def __init__(self, listed: Iterable[str], access: Access) -> None:
         self._listed = [*listed]
@@ -51,7 +63,9 @@ class Redirects:
         gevent.joinall([gevent.spawn(self._identify, address) for address in addresses], raise_error=True)
 
     def search_ahead(self, members: Mapping[str, str]) -> None:
-        """Search for these members before the load, given their advertised addresses by name."""
+        """Find a reachable address for each member before the load begins. ``members`` maps names to advertised
+        addresses.
+        """
         for name, address in members.items():
             self.address_of(LeaderHint(name, address))
         self._searches.join(AHEAD_S)
@@ -64,10 +78,11 @@ class Redirects:
             self._node_at[address] = response.headers.get(NODE_HEADER, "")
 
     def address_of(self, leader: LeaderHint) -> str | None:
-        """Return the leader's listed address, or else its advertised one if that has answered.
+        """Return an address at which this process can reach ``leader``, or None if none is known.
 
-        None means that a follower should forward the request. A search then runs in the background, since an
-        unreachable address would hold up the request until its timeout.
+        An address from ``--host`` is preferred. The advertised address is returned only if it has answered before. With
+        None, the caller should ask a follower to forward the request. The advertised address is then tried in the
+        background, since an unreachable address would block the request until its timeout.
         """
         for address in self._listed:
             if leader.id and self._node_at.get(address) == leader.id:
@@ -88,7 +103,11 @@ class Redirects:
         self._searches.spawn(self.identify, addresses)
 
     def note_redirect(self, address: str, leader: LeaderHint) -> None:
-        """Note that ``address`` has redirected. If it has answered as that leader before, it is a load balancer."""
+        """Record that ``address`` has redirected a request to ``leader``.
+
+        If the same address has identified itself as that leader before, it must be a load balancer, and is no longer
+        used as a node's address.
+        """
         if address in self._listed and self._node_at.get(address) == leader.id:
             self._listed.remove(address)
             del self._node_at[address]
@@ -97,11 +116,16 @@ class Redirects:
         self._forwarded_until_s[slot] = time.monotonic() + FORWARD_S
 
     def is_forwarded(self, slot: int | None) -> bool:
-        """Whether a request should ask to be forwarded at once, which saves it a redirect."""
+        """Whether a request for this slot of keys should ask a follower to forward it to the leader, to save a
+        redirect.
+        """
         return slot in self._forwarded_until_s and time.monotonic() < self._forwarded_until_s[slot]
 
     def translated(self, table: bytes) -> bytes:
-        """Return a reply of ``/v1/shards`` with the leaders' addresses of ``address_of``, and no unreachable one."""
+        """Rewrite a reply of ``/v1/shards`` so that each group's leader has an address that this process can reach.
+
+        The addresses come from ``address_of``. A leader without a reachable address is replaced by null.
+        """
         parsed = document(table)
         for group in parsed.get("groups", ()):
             if leader := group.get("leader"):

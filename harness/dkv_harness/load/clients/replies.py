@@ -27,9 +27,12 @@ UNANSWERED = "UNANSWERED"
 NO_FILES = "TOO_MANY_OPEN_FILES"
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS"))
 CODE_CHARACTERS_MAX = 60
-"""How much of a locustfile's own message stands for its code. Locust's list of failures has all of it."""
+"""The maximum length of an error code that is derived from a locustfile's own failure message.
+
+Locust's list of failures still shows the whole message.
+"""
 MESSAGE_CHARACTERS_MAX = 200
-"""A failure's text may hold a whole answer."""
+"""The maximum length of a failure's message. It is limited because a message may contain a whole reply."""
 REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
 
@@ -51,7 +54,9 @@ class Response:
         shards: str = "",
         error: BaseException | None = None,
     ) -> None:
-        """``headers`` is a mapping with lower-case names, or the raw reply, which is then parsed only on demand."""
+        """Store a reply. ``headers`` is either a mapping with lower-case names, or the raw reply, which is parsed on
+        demand.
+        """
         self.status_code = status_code
         self.content = content
         self._headers = headers
@@ -72,7 +77,10 @@ class Response:
 
     @property
     def invites(self) -> bool:
-        """Whether the node asks for the next linearizable gets too (``dkv.protocol.invitations``)."""
+        """Whether the reply has the header with which an idle leader asks clients to send it their linearizable gets.
+
+        See ``dkv.protocol.invitations``.
+        """
         if isinstance(self._headers, bytes):
             return self._headers.find(_INVITATION, 0, len(self._headers) - len(self.content)) >= 0
         return invitations.HEADER.lower() in self._headers
@@ -143,7 +151,10 @@ def code_of(exception: object, response: Any) -> str:
 
 
 def message_of(exception: object, code: str) -> str:
-    """Return the text of a failure with this code, masked and cut to length; "" if the code says as much."""
+    """Return the message of a failed request, with secrets masked and its length limited.
+
+    Return "" if the message adds nothing to the error ``code``.
+    """
     text = masked_message(str(exception)).strip().encode(errors="backslashreplace").decode()
     if text == code or code.startswith("HTTP_"):
         return ""
@@ -151,7 +162,10 @@ def message_of(exception: object, code: str) -> str:
 
 
 def is_write(request_type: str, name: str) -> bool:
-    """Return whether a request counts among the writes: by its name if it is dkv's, and else by its method."""
+    """Whether a request in Locust's statistics counts as a write.
+
+    The requests of dkv's own user classes are classified by name, and all others by their HTTP method.
+    """
     if request_type == fleet_rows.METHOD:
         return name in fleet_rows.WRITES
     return name not in ("kv:get", "kv:scan", "kv:watch", "kv:event") and str(request_type).upper() not in READ_METHODS

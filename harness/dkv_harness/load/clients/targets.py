@@ -37,7 +37,7 @@ class NoCluster(Exception):
 
 
 class NoneNamed(NoCluster):
-    """No cluster was named and none runs, so a temporary one may be started."""
+    """Raised if no cluster was specified and none is running. The caller may then start a temporary cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,11 @@ class Target:
     """Whether ``addresses`` are an application's links to the testbed's nodes, on which ``app-`` events act."""
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
-        """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
+        """Return a description of this target that Locust's master sends to its workers, which pass it to
+        ``of_master``.
+
+        It contains no secrets, because the port between master and workers is unauthenticated.
+        """
         kind = "testbed" if self.run_dir else "named"
         if is_temporary:
             kind = "temporary"
@@ -114,7 +118,7 @@ class Target:
 
 
 NO_NODES = Target((), OPEN, "no cluster")
-"""The target of a test of an application alone."""
+"""A target without any nodes, for a load test that exercises only an application and no cluster."""
 
 
 def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Target:
@@ -166,7 +170,7 @@ def _with_testbed(target: Target, run_dir: str | None) -> Target:
 
 
 def visitors_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """Find the cluster of a host that a visitor of Locust's page has typed. Raises NoCluster."""
+    """Find the cluster for a host that was entered in Locust's web UI. No token is sent to it. Raises NoCluster."""
     return replace(find_target(host, run_dir, {**environ, TOKEN_VARIABLE: ""}), is_from_visitor=True)
 
 

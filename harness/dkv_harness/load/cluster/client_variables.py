@@ -1,4 +1,4 @@
-"""Leads ``Client.from_env()`` in a locustfile to the cluster under test, by the variables of this process."""
+"""Sets environment variables so that ``Client.from_env()`` in a locustfile connects to the cluster under test."""
 
 from __future__ import annotations
 
@@ -12,14 +12,21 @@ from dkv_harness.load.clients.targets import CA_VARIABLE, TOKEN_VARIABLE, VARIAB
 
 
 class ClientVariables:
-    """Invariant: a variable that the user has set is never changed, and ``withdraw`` removes all others again."""
+    """Sets and removes the environment variables, such as ``DKV_NODES``, that ``Client.from_env()`` reads.
+
+    Invariant: a variable that the user has set is never changed, and ``withdraw`` removes all variables that this
+    object has set.
+    """
 
     def __init__(self, environ: MutableMapping[str, str]) -> None:
         self._environ = environ
         self._own: dict[str, str] = {}
 
     def provide(self, addresses: Sequence[str], credentials: RunDir | None) -> None:
-        """Name these nodes, and the files in the run directory ``credentials``, unless the user has named nodes."""
+        """Set ``DKV_NODES`` to ``addresses``, and point the credential variables at the run directory ``credentials``.
+
+        Nothing is set if the user has already set ``DKV_NODES``.
+        """
         self.withdraw()
         if self._is_set(VARIABLE):
             return
@@ -31,14 +38,21 @@ class ClientVariables:
         self._environ.update(self._own)
 
     def withdraw(self) -> None:
-        """Call this before looking for a cluster, which would otherwise get the credentials of the one before."""
+        """Remove the environment variables that ``provide`` has set.
+
+        Call this before looking for another cluster, which would otherwise get the credentials of the previous one.
+        """
         for name, value in self._own.items():
             if self._environ.get(name) == value:
                 del self._environ[name]
         self._own = {}
 
     def links(self, target: Target) -> tuple[str, ...]:
-        """Return the addresses in the user's ``DKV_NODES`` if they are an application's links to this cluster."""
+        """Return the addresses in the user's ``DKV_NODES`` if they are an application's proxy addresses for this
+        cluster.
+
+        Otherwise return an empty tuple.
+        """
         named = self._named()
         if target.run_dir is None or not named or _overlap(named, target.addresses):
             return ()
@@ -72,5 +86,8 @@ class ClientVariables:
 
 
 def _overlap(named: Sequence[str], members: Sequence[str]) -> bool:
-    """One common address is enough, since a list may be older than a join or a leave."""
+    """Whether the two lists have at least one address in common, and so refer to the same cluster.
+
+    One address is enough, because a list may be outdated by a node that has joined or left.
+    """
     return any(is_name_of(each, member) for each in named for member in members)

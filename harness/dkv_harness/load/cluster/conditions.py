@@ -30,13 +30,17 @@ STATUS_S = 1.0
 """The timeout for a node's metrics or version. A slower node is left out."""
 CALM_S = 2.0
 CALM_POLL_S = 2.0
-"""A cluster is calm ``CALM_S`` after its last command, change or fault. All its nodes are then asked only once in
-``CALM_POLL_S``, for the troubles that their leader cannot see.
+"""Polling is reduced once a cluster has had no command, change or fault for ``CALM_S``.
+
+All its nodes are then queried only once every ``CALM_POLL_S``, to find the problems that the leader cannot see.
 """
 LEADER_S = 0.2
 """The timeout for asking a single node, such as the leader. A poll of all nodes waits longer."""
 CONTACT_S = 0.6
-"""A follower that has not replied to its leader for this long may be silent. An idle one replies within 0.45 s."""
+"""How long a follower may go without replying to its leader before it is suspected to be unresponsive.
+
+An idle follower replies within 0.45 s.
+"""
 NO_TESTBED = "the testbed does not answer"
 NO_RIGHT = "the token may not read /status"
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
@@ -88,17 +92,20 @@ def active_faults(run_dir: RunDir, removed: Collection[str] = ()) -> list[Fault]
 
 
 class ClusterPoller:
-    """Polls a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
+    """Polls a cluster of the testbed for its leader, link faults, stopped voters and node problems.
 
-    Asking every node four times a second would take a fifth of the CPU time of a test at a moderate rate. So of
-    a *calm* cluster, which has no fault and gets no command, most polls only ask the leader for changes.
+    The states of the processes come from ``of_processes`` instead. Querying every node four times a second would take a
+    fifth of the CPU time of a test at a moderate throughput. So while the cluster is *calm* (it has no fault and gets
+    no command), most polls only ask the leader whether anything has changed.
     """
 
     def __init__(self, run_dir: RunDir) -> None:
         self.run_dir = run_dir
         self._kept = KeptConnections()
         self._known_pids: set[int] = set()
-        """The processes that ran at the first poll or have answered since. Any other is reported as starting."""
+        """The pids of the nodes that ran at the first poll or have answered since. Any other node is reported as
+        starting.
+        """
         self._last = Poll(())
         self._polled_s = -math.inf
         self._leader: Member | None = None
@@ -126,7 +133,9 @@ class ClusterPoller:
         return poll
 
     def answers(self, node: str) -> bool:
-        """Whether a node of the last poll answers with a role now."""
+        """Query ``node``, which must be known from the last poll, and return whether it now answers with a
+        Raft role.
+        """
         status = self._status_at(self._addresses[node]) if node in self._addresses else None
         return status is not None and bool(status.role)
 
@@ -168,14 +177,20 @@ def headline_of(survey: Survey) -> Headline:
 
 
 def is_unchanged(before: NodeStatus, now: NodeStatus | None) -> bool:
-    """Whether the node that led at ``before`` still leads the same voters, hears them all, and has no trouble."""
+    """Whether a leader's status ``now`` shows no change since its status ``before``, and no problem.
+
+    The node must still lead the same voters in the same term, and all its followers must have replied recently.
+    """
     if now is None or now.troubles or (now.role, now.term, now.voters) != (before.role, before.term, before.voters):
         return False
     return all((peer.last_contact_s or 0) < CONTACT_S for peer in now.peers.values())
 
 
 def _of_survey(survey: Survey, broken: Broken, serving: set[int], known_pids: set[int]) -> Poll:
-    """Return a survey's conditions, and add the processes that it has heard to ``known_pids``."""
+    """Convert the cluster's status into the conditions (leader, faults) that the test's chart shows.
+
+    The pids of the nodes that have answered are added to ``known_pids``.
+    """
     faults = [*map(Condition, broken.sentences())]
     known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:
@@ -211,9 +226,10 @@ def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | N
 
 
 def _headline_by_name(survey: Survey) -> Headline:
-    """Return the headline of a survey whose members are named by their addresses, whereas its voters have names.
+    """Return the one-line health summary for a cluster status in which the members are identified by address.
 
-    The cluster is judged only if all voters could have been asked. Otherwise a healthy one may seem to lack a quorum.
+    The members are first matched to the voters, which are identified by name. The health is judged only if the
+    addresses of all voters are known. Otherwise a healthy cluster might seem to lack a quorum.
     """
     named: dict[str, Member] = {}  # Two addresses may belong to one node.
     for member in survey.members:

@@ -52,15 +52,22 @@ class DkvCluster(UnderLoad):
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)
         self.redirects: Redirects | None = None
-        """None if the cluster was found at its advertised addresses, so that redirects can be followed as they are."""
+        """Translates the addresses in redirects into reachable ones.
+
+        It is None if the cluster was found at its advertised addresses, so that redirects can be followed as they are.
+        """
         self._removed: Sequence[str] = ()
         """The testbed's nodes that had been removed from the cluster before the test."""
         self._given_host = getattr(options, "host", None)
         self._own_urls: dict[str, str] = {}
-        """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
+        """Maps the URL of each node that was found from the command line to the ``--host`` value (or "") that led to
+        it.
+        """
         self._poller: conditions.ClusterPoller | None = None
         self._kept = KeptConnections()
-        """The connections of polls. A TLS handshake for each would delay the load, in Locust and in the nodes."""
+        """The persistent connections for status polls. A TLS handshake per poll would slow both Locust and
+        the nodes.
+        """
         self._target = targets.NO_NODES
         self._node_behind_link: dict[str, str] = {}
         """If the load goes through an application's links: the node's own address for each link."""
@@ -81,7 +88,10 @@ class DkvCluster(UnderLoad):
 
     @property
     def polled(self) -> tuple[str, ...]:
-        """The addresses that each stand for one node. A balancer's answers would come from another node each time."""
+        """The addresses to poll, each of which belongs to exactly one node.
+
+        A load balancer's address is not polled, because each reply could come from a different node.
+        """
         if len(self._target.members_behind_proxy) <= 1:
             return tuple(map(self._own_address, self.addresses))
         return self._target.members_behind_proxy if self._target.are_members_reachable else ()
@@ -128,7 +138,11 @@ class DkvCluster(UnderLoad):
         return target.source + unused
 
     def _target_of(self, host: str) -> Target:
-        """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
+        """Find the cluster for ``host``.
+
+        A host that was entered in Locust's web UI is not trusted with the token, because anybody can use a page without
+        a login.
+        """
         options = self._options
         if self._is_typed(host):
             return targets.visitors_target(host, options.dkv_run_dir, os.environ)
@@ -211,7 +225,11 @@ class DkvCluster(UnderLoad):
             self.health.check([node for node in self.addresses if node not in checked], self.access)
 
     def _prepare_redirects(self, redirects: Redirects) -> None:
-        """Call it only once for a cluster. A test's second preparation takes its time from ``--run-time``."""
+        """Find out, before the load begins, at which addresses this process can reach the cluster's members.
+
+        Call this only once per cluster. A test is prepared a second time when its load starts, and that time counts
+        against ``--run-time``.
+        """
         answering = [node for node in self.addresses if not self._is_avoided(node)]
         if len(self.addresses) > 1:
             redirects.identify(answering)
@@ -232,7 +250,10 @@ class DkvCluster(UnderLoad):
             self._ask_for_members(self.nodes.leader or self.nodes.known[rotation % len(self.nodes)])
 
     def _ask_for_members(self, asked: str) -> None:
-        """Adopt the members that the node at ``asked`` names, unless it is silent or no member itself."""
+        """Update the list of nodes with the members that the node at the address ``asked`` reports.
+
+        Nothing changes if that node does not answer, or is not a member itself.
+        """
         old = self.nodes
         try:
             members = list(advertised(self.access.get(asked, "/nodes", ASK_S, self._kept), old.known).values())

@@ -1,8 +1,8 @@
-"""The process that carries out a load test's events, so that a busy load generator cannot delay them.
+"""A child process that runs a load test's scheduled events, so that a busy load generator cannot delay them.
 
-It receives an ``Order``, and sends a ``Report`` after each event. At the next message, or when its input
-ends because Locust was killed, it gives the cluster the faults that it had before. It also starts the nodes of a
-system other than dkv, because only their starter can break their links and disks.
+It receives an ``Order``, and sends a ``Report`` after each event. It restores the cluster's previous faults when it
+receives the next message, or when its input ends because Locust was killed. It also starts the nodes of a system other
+than dkv, because only the process that started them can inject faults into their links and disks.
 """
 
 from __future__ import annotations
@@ -37,9 +37,15 @@ from dkv_harness.systems.supervised.adapted import AdaptedSystem
 START_S = 180.0
 """The timeout for the process to get ready. Another system may take 90 s to serve, after its disks were mounted."""
 END_S = 60.0
-"""The timeout for ending a test. A change of members may be under way, and each silent node delays the healing."""
+"""The timeout for the event process to end a test.
+
+It is long because a membership change may be under way, and each unresponsive node delays the healing.
+"""
 PROGRESS_S = 20.0
-"""How often the windows are reported. A command can take longer than Locust keeps single requests."""
+"""The interval at which the event process reports its measurement windows while a command is running.
+
+This is needed because a command can take longer than Locust keeps the data of individual requests.
+"""
 
 
 class Setup(msgspec.Struct):
@@ -51,11 +57,13 @@ class Setup(msgspec.Struct):
     has_kernel: bool = False
     has_fuse: bool = False
     import_paths: list[str] = []
-    """Where Locust finds modules, since a user's adapter may lie beside the locustfile."""
+    """The module search path of the Locust process. It is passed on because a user's adapter may be next to the
+    locustfile.
+    """
 
 
 class Order(msgspec.Struct):
-    """The events of one test, with the times that ``EventDriver`` takes."""
+    """The message that tells the event process to run one test's events. Its times are arguments of ``EventDriver``."""
 
     events: tuple[Event, ...]
     began_s: float
@@ -65,9 +73,10 @@ class Order(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """A message of the process: it is ``ready`` for an order, event ``number`` is ``done``, or all are ``over``.
+    """A message from the process that runs a load test's events.
 
-    ``progress`` has only the windows so far.
+    ``kind`` is "ready" if the process can take an ``Order``, "done" if the event ``number`` has finished, and "over" if
+    all events have. A message of the kind "progress" carries only the measurement windows so far.
     """
 
     kind: Literal["ready", "progress", "done", "over"]
@@ -78,7 +87,11 @@ class Report(msgspec.Struct):
 
 
 class EventProcess:
-    """Starts the process, and waits until it is ready. ``nodes`` are those that it has started. Raises Refused."""
+    """The handle on the child process that runs a load test's events.
+
+    The constructor starts the process and waits until it is ready, or raises Refused. ``nodes`` are the nodes that the
+    process has started.
+    """
 
     def __init__(self, setup: Setup) -> None:
         self._child = ChildProcess("the process of the events", _work, setup, start_s=START_S, grace_s=END_S)
@@ -93,7 +106,7 @@ class EventProcess:
             raise
 
     def send(self, order: Order | None) -> None:
-        """Begin a test's events, or with None end them."""
+        """Send the process an ``Order`` to begin a test's events, or None to end them."""
         self._child.send(order)
 
     def reports(self) -> Iterator[Report]:

@@ -42,7 +42,7 @@ from dkv_harness.systems.clients.adapted_client import STATUS_S, AdaptedClient, 
 from dkv_harness.systems.supervised.adapted import exits_of
 
 WRITERS = 16
-"""The clients that preload the records together, since an adapter has no batches."""
+"""The number of clients that preload the records concurrently. It makes up for adapters having no batch writes."""
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
@@ -58,7 +58,7 @@ def nodes_of(host: str) -> tuple[Node, ...]:
 
 
 class Foreign(UnderLoad):
-    """The nodes of another system, and its adapter."""
+    """A cluster under load that runs a system other than dkv, which is accessed through that system's adapter."""
 
     def __init__(self, environment: Environment, options: Namespace) -> None:
         super().__init__(environment, options)
@@ -156,7 +156,7 @@ class Foreign(UnderLoad):
             self._learn_nodes()
 
     def follow_members(self) -> None:
-        """Return at once, since an adapter tells no members."""
+        """Do nothing, because an adapter cannot report changes of the cluster's members."""
 
     def _narrow(self, order: list[Node], targets: list[Node]) -> None:
         targets[:] = [node for node in order if node.address not in self._avoided] or order

@@ -25,24 +25,33 @@ T = TypeVar("T")
 POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
-"""How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
+"""The interval at which the states of the nodes' processes are polled. A poll costs a millisecond.
+
+They are polled less often while the cluster has no faults and gets no commands.
+"""
 WATCHERS_PERIOD_S = 1.0
 SCRAPE_PERIOD_S = 2.0
 SCRAPE_GAP_S = 1.0
-"""The least time between two scrapes of one node, and between any two. A scrape blocks its node for 5 to 12 ms. So it
-delays too few requests to move the p99, and scraping takes about 1 % of a core however many nodes there are.
+"""The minimum time between two metrics scrapes of one node (SCRAPE_PERIOD_S), and of any nodes (SCRAPE_GAP_S).
+
+A scrape blocks its node for 5 to 12 ms. At these intervals it delays too few requests to change the p99, and scraping
+takes about 1 % of a core however many nodes there are.
 """
 
 
 def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int], tasks: Group) -> None:
-    """Poll the cluster for its leader and faults. ``users`` counts the running users.
+    """Keep polling the cluster for its leader and faults, and record them in ``timeline``.
 
-    A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
-    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes. If that
-    poll's leader was killed or paused since the poll began, it is left out, also if it runs again by now.
+    ``users`` returns the number of running Locust users.
 
-    That poll may also show a node as stopped or starting that has answered since. A rolling restart stops the next node
-    at that moment, so two would seem to be down. While any process is harmed, such nodes are therefore asked again.
+    A poll of the nodes waits a second for an unresponsive node, so a pause would appear in the chart only after its
+    effect. The process states are therefore polled separately, and recorded together with the latest poll of the nodes.
+    If the leader in that poll has been killed or paused since the poll began, it is not shown as the leader, even if it
+    is running again.
+
+    The latest poll may also show a node as stopped or starting although it has recovered since. A rolling restart stops
+    the next node at that moment, so two nodes would seem to be down. Such nodes are therefore queried again while any
+    process is paused, stopping or dead.
     """
     poll = Poll(())
     poll_began_s = noted_s = time.monotonic()
@@ -115,9 +124,10 @@ def watchers(cluster: UnderLoad, timeline: Timeline) -> None:
 
 
 def _shielded(poll: Callable[[], T]) -> T:
-    """Call ``poll`` in a greenlet of its own, which runs to its end even if the caller is killed.
+    """Call ``poll`` in a separate greenlet, which runs to completion even if the calling greenlet is killed.
 
-    A poll asks the nodes from a pool of threads. A kill within ``threading`` can release a lock that another one holds.
+    A poll queries the nodes from a pool of threads. Killing a greenlet while it is inside ``threading`` can release a
+    lock that another greenlet holds.
     """
     result: T | Exception = spawn(wrap_errors(Exception, poll)).get()
     if isinstance(result, Exception):

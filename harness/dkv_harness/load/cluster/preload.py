@@ -19,42 +19,54 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
     from locust.env import Environment
 
 QUOTA_SHARE_MAX = 0.85
-"""The keys that a user asks for must leave the store below this share of its quota, so that it still takes writes."""
+"""The maximum fraction of the store's quota that may be in use after preloading the keys that the user asked for.
+
+The rest must stay free, so that the store still accepts writes.
+"""
 PROGRESS_S = 5.0
 ONLY_TESTBED = "dkv writes the {:,} of --dkv-keys only to the cluster of --dkv-run-dir, or for a --dkv-workload"
 ONLY_WORKLOAD = "here only --dkv-workload does that"
 
 
 class Preload:
-    """The keys of one test. That test may be prepared twice, when Locust starts and when the load does."""
+    """Writes the keys of one load test before its load begins.
+
+    A test may be prepared twice: when Locust starts, and when the load starts.
+    """
 
     def __init__(self, options: Namespace, say: Callable[[str], None]) -> None:
         self._options = options
         self._say = say
         self._tried_for: tuple[str | None, int, int] | None = None
-        """The host, the number of keys and the size of values."""
+        """The (host, number of keys, value size) for which a preload was last attempted, or None if it must be done
+        again.
+        """
         self.why_not = ""
-        """Why the keys were not written, if a user would expect that."""
+        """The reason why no keys were preloaded although the user would expect them, or ""."""
         self.stored_keys: int | None = None
-        """The number of all keys in the store before the load, if the store tells it."""
+        """The total number of keys in the store before the load, or None if the store does not report it."""
         self.counted_keys: int | None = None
-        """The same, or only the keys under the users' prefix if the access token may not count the others."""
+        """The number of keys in the store before the load, as far as they could be counted.
+
+        If the access token may not count all keys, it covers only the keys under the load test's prefix.
+        """
         self.prefixed_keys: int | None = None
-        """The number of keys under the users' prefix. It is not counted if ``stored_keys`` tells enough."""
+        """The number of keys under the load test's prefix. It is None if the total in ``stored_keys`` is sufficient."""
 
     @property
     def is_done(self) -> bool:
         return self._tried_for is not None and not self.why_not
 
     def forget(self) -> None:
-        """Note that a load has changed the keys."""
+        """Record that a load has changed the keys, so that the next test preloads them again."""
         self._tried_for = None
 
     def prepare(self, cluster: UnderLoad, environment: Environment, plan: Plan) -> None:
-        """Write the keys where that does no harm, and otherwise note why not. Raises NoCluster only for a workload.
+        """Preload the test's keys if that is safe, and otherwise record the reason in ``why_not``.
 
-        Only a workload writes to a cluster outside the testbed. A locustfile's users may have keys of their own, so
-        they get only the keys that the user has asked for.
+        A cluster that the testbed does not run is preloaded only if the plan has a ``workload``. Only then does a
+        failure raise NoCluster. The user classes of a custom locustfile may use keys of their own, so for them keys are
+        preloaded only on request.
         """
         options = self._options
         has_given_keys = plan.has_our_users and are_keys_given(options)
@@ -71,7 +83,10 @@ class Preload:
             self._skip(cluster, "")
 
     def _skip(self, cluster: UnderLoad, why_not: str) -> None:
-        """Note that this test gets no preload. The keys are counted only for a KvUser with ``--dkv-keys``."""
+        """Record that this test gets no preload, for the reason ``why_not``.
+
+        The store's existing keys are counted only if the test has a ``KvUser`` and ``--dkv-keys`` was given.
+        """
         self._tried_for = None
         self.why_not = why_not
         self.stored_keys = None
@@ -87,7 +102,10 @@ class Preload:
         self.counted_keys = self.prefixed_keys if self.stored_keys is None else self.stored_keys
 
     def write_if_fitting(self, cluster: UnderLoad, host: str | None, plan: Plan) -> None:
-        """Write the keys, unless that would leave the store too little room, or take long without being asked for."""
+        """Preload the keys, unless they would leave the store too little free space.
+
+        A preload that would take long is also skipped, unless the user has asked for it.
+        """
         if self._tried_for == self._wanted(host, plan):
             return
         if obstacle := self._obstacle(cluster, plan):
@@ -115,7 +133,10 @@ class Preload:
         return host, self._options.dkv_keys, plan.value_bytes
 
     def write(self, cluster: UnderLoad, host: str | None, plan: Plan) -> None:
-        """Write each key once. Raises NoCluster only for a workload, since any other test can do without the keys."""
+        """Preload the test's keys, writing each once.
+
+        A failure raises NoCluster only if the plan has a ``workload``, since any other test can run without the keys.
+        """
         options = self._options
         wanted = self._wanted(host, plan)
         if self._tried_for == wanted:

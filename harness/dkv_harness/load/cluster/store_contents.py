@@ -1,4 +1,4 @@
-"""Fills a dkv cluster with a test's records, and tells beforehand how full that would make it."""
+"""Fills a dkv cluster with a load test's records, and estimates in advance how much of its quota they will use."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ from dkv_harness.load.clients import records
 
 IN_FLIGHT_MAX = 4
 WINDOW_BYTES_MIN = 4 * 1024
-"""The most requests in flight, and their bytes at first, as in ``dkv import``. On a slow link, larger requests would
-delay the heartbeats until the leader is deposed.
+"""Limits for preloading: the maximum number of requests in flight, and their initial total size in bytes.
+
+``dkv import`` uses the same limits. On a slow link, larger requests would delay the heartbeats until the leader is
+deposed.
 """
 COMMAND_BYTES = 50
-"""The size of a set in a request, besides its value."""
+"""The size in bytes of one set command in a request, not counting its value."""
 RECORD_OVERHEAD_BYTES = 175
 """What a node counts against its quota for a record, besides the value: the key, its revision, and Python's objects."""
 SAMPLED_KEYS = 32
@@ -63,7 +65,10 @@ def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None
 
 
 def _split(batches: Iterable[Batch], window: TransferWindow) -> Iterator[Batch]:
-    """Yield parts of which IN_FLIGHT_MAX fit the window, or else single commands."""
+    """Split the batches into parts that are small enough for IN_FLIGHT_MAX of them to fit into the transfer ``window``.
+
+    A part has at least one command.
+    """
     for batch in batches:
         rest = batch
         while rest:
@@ -96,7 +101,11 @@ def _greatest_share_of_keys(shards: Mapping[str, Any]) -> float:
 
 
 def _mean_stored_bytes(client: Client, keys: int) -> float:
-    """Sample evenly, but not the first keys: an earlier test has written those even if it had no preload."""
+    """Estimate the mean stored size of the test's keys by reading a sample. A missing key counts as 0 bytes.
+
+    The sample is evenly spaced, but skips the first keys, because an earlier test has written those even if it had no
+    preload.
+    """
     numbers = {int(keys * (part + 0.5) / SAMPLED_KEYS) for part in range(SAMPLED_KEYS)}
     values = (client.get(records.key(number)) for number in numbers)
     return fmean(0 if value is None else len(value) + RECORD_OVERHEAD_BYTES for value in values)

@@ -53,6 +53,9 @@ class Temporary:
 
 
 def all_vote(survey: Survey) -> bool:
-    """Whether all nodes are voters, and know that. The leader counts a new voter before that node hears of it."""
+    """Whether every node is a voter, both in the leader's view and in its own.
+
+    The leader counts a new voter before that node learns of its promotion.
+    """
     voters = set(survey.voters) - {name for name, trouble in survey.troubles if trouble.code == NO_VOTE}
     return all(member.status and member.name in voters for member in survey.members)

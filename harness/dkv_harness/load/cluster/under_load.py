@@ -49,24 +49,37 @@ class UnderLoad(ABC):
         self.conditions = ""
         """``is_balanced`` and ``conditions`` are as in ``Target``."""
         self.description: Any = None
-        """The cluster, as a worker's ``follow_master`` takes it."""
+        """A description of the cluster that the master sends to its workers, which pass it to ``follow_master``."""
         self.links: tuple[str, ...] = ()
-        """The addresses in ``DKV_NODES``, if they are an application's links to this cluster. A fleet uses them."""
+        """The addresses in ``DKV_NODES``, if an application reaches this cluster through them.
+
+        The instances of a ``FleetUser`` test connect to these addresses too.
+        """
         self.other_cluster = ""
         """A warning if ``DKV_NODES`` names another cluster."""
         self._host: str | None = None
-        """Locust's ``host`` as ``aim`` has left it."""
+        """The value of Locust's ``host`` after ``aim`` last looked for the cluster. It shows whether ``host`` has
+        changed.
+        """
         self._for_application = False
         self._given: list[str | None] = [None]
-        """The values to which dkv has set Locust's ``host``. A class with one of these got it from Locust."""
+        """The values to which dkv has set Locust's ``host``.
+
+        A user class whose host is one of these values has no host of its own: Locust copied the value to it.
+        """
         self._hosts_at_start = [user.host for user in environment.user_classes]
         self._named_by_class = ""
-        """The host that one of dkv's user classes had at the last ``aim``."""
+        """The host that one of dkv's user classes specified when ``aim`` last looked for the cluster, or ""."""
         self._hostless: set[type] = set()
         self.default_host: str | None = None
-        """What a locustfile finds in Locust's ``host`` if it names none itself. A worker has its master's."""
+        """The value that Locust's ``host`` gets if the locustfile specifies no host. A worker uses its
+        master's value.
+        """
         self._keeps_default = False
-        """Whether no user can get a host of its own any more, so that Locust may copy ``default_host`` to all."""
+        """Whether ``default_host`` stays in Locust's ``host``, from where Locust copies it to all user classes.
+
+        That is safe once no user can get a host of its own any more.
+        """
         self.lacks_host = False
         """Whether an HTTP user has no host, and there is no cluster to give it."""
         self._names: dict[str, str] = {}
@@ -113,9 +126,9 @@ class UnderLoad(ABC):
         return self.run_dir
 
     def aim(self, events: Sequence[Event], *, may_start: bool = True) -> str | None:
-        """Find or start the cluster, and learn which of its nodes serve. Raises NoCluster.
+        """Find or start the cluster, and check which of its nodes serve requests. Raises NoCluster.
 
-        Return a message that describes the cluster, or None if there is nothing new to say.
+        Return a message that describes the cluster, or None if the cluster is the same as at the last call.
         """
         environment = self._environment
         is_ordinary = self._are_users_ordinary
@@ -152,7 +165,10 @@ class UnderLoad(ABC):
         return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
-        """Find the ``default_host`` for listeners that may yet name an application. The next ``aim`` starts over."""
+        """Find the cluster provisionally, so that ``default_host`` is set before the locustfile's listeners run.
+
+        A listener may still set an application's host, so the next call of ``aim`` looks for the cluster again.
+        """
         self.aim(events, may_start=may_start)
         self._host = None
 
@@ -167,7 +183,10 @@ class UnderLoad(ABC):
         self._host = self._environment.host or ""
 
     def provide_variables(self, description: Any) -> None:
-        """At a worker: lead ``Client.from_env()`` to the master's cluster, if the testbed runs that on this machine."""
+        """On a worker, set the environment variables that point ``Client.from_env()`` to the master's cluster.
+
+        This applies only if the testbed runs that cluster on this machine.
+        """
         return
 
     @property
@@ -175,7 +194,10 @@ class UnderLoad(ABC):
         return not any(map(choices.uses_cluster, self._environment.user_classes))
 
     def _may_name_cluster(self, user: Any) -> bool:
-        """Whether a class's host may get the token. A visitor of a page without a login can change that host."""
+        """Whether the ``host`` of a user class may be used as the cluster's address, and so receive the access token.
+
+        If Locust's web UI has no login, any visitor can change that host, so only hosts known at startup are trusted.
+        """
         page = self._environment.web_ui
         return choices.uses_cluster(user) and (page is None or page.web_login or user.host in self._hosts_at_start)
 
@@ -189,7 +211,10 @@ class UnderLoad(ABC):
             self._given.append(host)
 
     def give_host(self, user: Any) -> None:
-        """Give the cluster's host to a new user that has none. By now Locust has applied its own sources of a host."""
+        """Set the host of a new user to the cluster, if the user has no host.
+
+        It is called after Locust has applied its own host settings to the user.
+        """
         if user.host is not None:
             return
         if not self.addresses:
@@ -208,7 +233,9 @@ class UnderLoad(ABC):
         return user.host not in self._given or (user not in self._hostless and package_of(user.__init__) != "locust")
 
     def show_default(self) -> None:
-        """Let the locustfile's listeners find the cluster in Locust's ``host``, if that is empty."""
+        """Set Locust's ``host`` to ``default_host`` if it is empty, so that the locustfile's listeners see
+        the cluster.
+        """
         if self.default_host and not self._environment.host:
             self._environment.host = self.default_host
 
@@ -237,7 +264,7 @@ class UnderLoad(ABC):
 
     @abstractmethod
     def _learn_nodes(self) -> None:
-        """Ask now for the members and their health, so that no user's request has to find a node that is gone."""
+        """Query the cluster's members and their health now, so that no user sends a request to a node that is gone."""
 
     @abstractmethod
     def _is_avoided(self, address: str) -> bool: ...
@@ -248,10 +275,13 @@ class UnderLoad(ABC):
 
     @abstractmethod
     def follow_members(self) -> None:
-        """Run until killed, giving users the nodes that join and not those that have left. Return if none can."""
+        """Keep the users' list of nodes up to date as nodes join and leave, until the greenlet is killed.
+
+        Return at once if the cluster's membership cannot change.
+        """
 
     def quota_bytes(self) -> float:
-        """Return how much the store may hold; infinite if it has no limit, or tells none."""
+        """Return the store's quota in bytes, or infinity if it has no quota or does not report one."""
         return math.inf
 
     def quota_share_after(self, keys: int, value_bytes: int) -> float | None:
@@ -297,12 +327,12 @@ class UnderLoad(ABC):
 
     @property
     def layout(self) -> tuple[Node, ...]:
-        """The nodes as an adapter takes them. dkv has no adapter."""
+        """The cluster's nodes in the form that a system's adapter expects. Empty for dkv, which has no adapter."""
         return ()
 
     @property
     def means(self) -> tuple[bool, bool]:
-        """Whether this object has started the nodes in kernel network namespaces, and with their data on FUSE disks."""
+        """Two flags: whether this object started the nodes in kernel network namespaces, and whether on FUSE disks."""
         return False, False
 
     # Polling.
@@ -316,7 +346,9 @@ class UnderLoad(ABC):
         return [Fault(condition.label) for condition in self.harmed()]
 
     def is_calm(self) -> bool:
-        """Whether the cluster is known to have had no fault and no command lately, so that fewer polls will do."""
+        """Whether the cluster is known to have had no recent fault or testbed command, so it can be polled
+        less often.
+        """
         return False
 
     def harmed(self) -> list[Condition]:
@@ -329,19 +361,19 @@ class UnderLoad(ABC):
 
     @property
     def polled(self) -> tuple[str, ...]:
-        """The addresses that each stand for one node with dkv's ``/status`` and ``/metrics``."""
+        """The addresses to poll. Each leads to exactly one node that serves dkv's ``/status`` and ``/metrics``."""
         return ()
 
     def scrape(self, address: str) -> Used:
-        """Return what the metrics of a node in ``polled`` tell."""
+        """Fetch the metrics of the node at ``address``, one of ``polled``, and return its resource usage."""
         return Used()
 
     def watchers(self, address: str) -> int | None:
-        """Return how many watches are open at the node with this address, if it tells that."""
+        """Return the number of open watches on the node at ``address``, or None if the node does not report it."""
         return None
 
     def served(self) -> dict[str, int]:
-        """Return how many requests for data each node has answered, if the nodes tell that."""
+        """Return how many data requests each node has answered. Empty if the nodes do not report that."""
         return {}
 
     def version(self) -> str:
@@ -349,11 +381,11 @@ class UnderLoad(ABC):
         return ""
 
     def settings(self) -> dict[str, object]:
-        """Return those of the cluster's settings that are known, and that two comparable tests must share."""
+        """Return the known cluster settings that must be equal for the results of two tests to be comparable."""
         return {}
 
     def crashes(self) -> list[crashes.Crash]:
-        """Return the exits that nobody asked for."""
+        """Return the nodes' crashes: the process exits in the supervisor's log that no command caused."""
         with suppress(FileNotFoundError):
             if self.run_dir is not None:
                 return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), 0, self._exits())
@@ -361,7 +393,7 @@ class UnderLoad(ABC):
 
     @abstractmethod
     def _exits(self) -> Exits:
-        """Return which exits of a node are no crashes."""
+        """Return the rules for which exits of a node's process are expected, and so do not count as crashes."""
 
     def names(self) -> dict[str, str]:
         """Map every address that a testbed node has had to that node's name. Empty if the testbed runs no nodes."""

@@ -1,4 +1,4 @@
-"""Reads what the nodes and other programs use: from the operating system, and from the nodes' ``/metrics``."""
+"""Reads the resource usage of nodes and other programs from the operating system and the nodes' ``/metrics``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ _WATCHERS = re.compile(rf"^{WATCHERS} (\d+)".encode(), re.MULTILINE)
 _SAMPLE = re.compile(
     rf"\n(process_\w+|(?:{'|'.join(HISTOGRAMS)})_(?:sum|count))(\{{.*\}})? (\d+(?:\.\d+)?(?:e[+-]\d\d)?)(?=\n)"
 )
-"""The few wanted lines of a scrape. A full parser would hold up Locust's users for several milliseconds."""
+"""Matches only the needed lines of a ``/metrics`` response.
+
+A full parser would block Locust's users for several milliseconds.
+"""
 PROCESSES_MAX = 256
 """More than the nodes, workers and helper processes of any test on one machine."""
 
@@ -51,12 +54,12 @@ class Used:
 
 
 def metrics_path(*names: str) -> str:
-    """Return the path of a scrape of only these metrics. A node of 0.13 or older answers with all."""
+    """Return the URL path that requests only these metrics. Nodes of dkv 0.13 or older return all metrics anyway."""
     return "/metrics?" + urlencode([("name[]", name) for name in names])
 
 
 def in_metrics(node: str, body: bytes) -> Used:
-    """Return what a node's ``/metrics`` tell. Any other body tells nothing. Pure."""
+    """Parse a node's resource usage from the body of its ``/metrics``. Any other body gives an empty result. Pure."""
     text = body.decode(errors="replace")
     samples = {(name, labels): float(value) for name, labels, value in _SAMPLE.findall(f"\n{text}\n")}
     used = Used()
@@ -72,7 +75,7 @@ def in_metrics(node: str, body: bytes) -> Used:
 
 
 def watchers_in(metrics: bytes) -> int | None:
-    """Return the number of a node's watches, if its ``/metrics`` tell that. Pure."""
+    """Return the number of open watches in a node's ``/metrics`` response, or None if it is missing. Pure."""
     found = _WATCHERS.search(metrics)
     return int(found[1]) if found else None
 
@@ -85,7 +88,7 @@ def is_on_this_machine(address: str) -> bool:
 
 
 def cpu_limiter(run_dir: RunDir) -> str:
-    """Return how the testbed applies a CPU limit; "" if its supervisor does not tell."""
+    """Return the mechanism by which the testbed limits a node's CPU, or "" if its supervisor does not report one."""
     try:
         return str(ask(run_dir, "state").get("cpu_limiter", ""))
     except HarnessError:
@@ -113,7 +116,10 @@ class Machine:
         self._others_s = -math.inf
 
     def read(self) -> Used:
-        """Return what can be read now. The supervisor may be gone, and users may have taken the last open file."""
+        """Return the resource counters that can be read now, and skip the others.
+
+        A read can fail because the supervisor has exited, or because Locust's users have used up all file descriptors.
+        """
         used = Used()
         roots = {os.getpid()}
         with suppress(HarnessError, OSError):
@@ -153,7 +159,10 @@ class Machine:
         yield Reading(Quantity.STOLEN, sum(getattr(times, "steal", 0) for times in cores), len(cores) * now_s)
 
     def _with_descendants(self, roots: set[int]) -> set[int]:
-        """Only new processes are asked for their parent. psutil's ``children`` would read every process each time."""
+        """Return the process ids in ``roots`` and those of all their descendants.
+
+        Parents are cached, so only new processes are read. psutil's ``children`` would read every process on each call.
+        """
         known = self._parents
         self._parents = {}
         for pid in psutil.pids():
@@ -172,7 +181,10 @@ class Machine:
         return times.user + times.system + times.children_user + times.children_system
 
     def _read_node(self, node: Mapping[str, Any], used: Used) -> None:
-        """``node`` is the supervisor's record. One of 0.13 lacks the limit, which is then the quota of a cgroup."""
+        """Add one node's CPU time, memory and CPU throttling to ``used``. ``node`` is the supervisor's record of it.
+
+        A supervisor of version 0.13 does not report the CPU limit. The limit is then taken from the cgroup's quota.
+        """
         name = node["name"]
         pid = node["pid"]
         try:

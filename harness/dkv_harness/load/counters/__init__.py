@@ -1,1 +1,1 @@
-"""What a test counts about its requests, and the terms that a user can require of those figures."""
+"""The counters of a load test's requests, and the requirements (such as ``p99<20ms``) that are checked on them."""

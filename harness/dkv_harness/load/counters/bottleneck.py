@@ -1,7 +1,8 @@
-"""Says what limited the rate of a test. Pure.
+"""Determines what limited the throughput of a load test. Pure.
 
-A rate is easily taken for the cluster's limit. But the load generator may have been too slow, or short of a core. And
-without ``--dkv-rate``, the rate mostly follows from the number of users and their pauses.
+A measured throughput is easily mistaken for the cluster's limit. But the load generator may have been too slow, or may
+have lacked a CPU core. And without ``--dkv-rate``, the throughput mostly follows from the number of users and their
+pauses.
 """
 
 from __future__ import annotations
@@ -15,19 +16,28 @@ from dkv_harness.results.causes import CORE_WAIT_SHARE_MIN, GENERATOR_SHARE_MAX,
 
 WAITING_SHARE_MIN = 0.5
 IN_FLIGHT_MIN = 8
-"""The system under test is the limit if the users wait for it for this share of their time, and with at least this many
-requests in flight. Fewer requests do not keep a cluster busy, however long each takes.
+"""Thresholds for reporting the system under test as the bottleneck.
+
+The users must wait for it for at least WAITING_SHARE_MIN of their time, with at least IN_FLIGHT_MIN requests in flight.
+Fewer requests do not keep a cluster busy, however long each takes.
 """
 BACKLOG_S_MIN = 0.05
 SLOWDOWN_MIN = 2
-"""A cluster has a backlog if it needs this long for the requests in flight, and so many times its usual latency. A step
-begins with users for that time, so a late generator's burst is no larger.
+"""Thresholds for deciding that a cluster has a backlog of requests.
+
+It has one if the requests in flight would take it at least BACKLOG_S_MIN, and at least SLOWDOWN_MIN times its usual
+latency. A step of the limit search starts with only enough users for that time, so a burst from a late load generator
+cannot be larger.
 """
 LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
 
 
 class Cores(NamedTuple):
-    """The shares of a window in which a generator ran and waited for a core, and in which its machine was busy."""
+    """CPU usage during one measurement window, as fractions of the window's duration.
+
+    ``running`` is the time for which a load generator process ran, ``waiting`` the time for which it waited for a core,
+    and ``machine`` the time for which its machine was busy.
+    """
 
     running: float = 0.0
     waiting: float = 0.0
@@ -35,24 +45,30 @@ class Cores(NamedTuple):
 
     @classmethod
     def of(cls, window: Window) -> Cores:
-        """Return the shares of the process that had the least time to spare."""
+        """Return the CPU usage of the load generator process that was idle for the least time in ``window``."""
         times_s = window.cpu_s, window.core_wait_s, window.machine_busy_s
         shares = (cls(*(min(1, each.get(name, 0) / window.seconds) for each in times_s)) for name in window.cpu_s)
         return max(shares, key=lambda each: each.running + each.waiting, default=cls())
 
     @property
     def is_generator_busy(self) -> bool:
-        """Whether the generator hardly slept. Its processor time alone would not show that of a starved process."""
+        """Whether the load generator was almost never idle.
+
+        Time spent waiting for a core counts too, because the CPU time of a starved process is low although it is busy.
+        """
         return self.running + self.waiting > GENERATOR_SHARE_MAX
 
     @property
     def is_machine_full(self) -> bool:
-        """Whether more cores would have helped, which they do not for a generator that has a whole one."""
+        """Whether the machine was so busy that the load generator had to wait for a core, so more cores would help.
+
+        More cores do not help a generator that already uses a whole core.
+        """
         is_starved = self.waiting > CORE_WAIT_SHARE_MIN and self.running <= GENERATOR_SHARE_MAX
         return is_starved and self.machine > MACHINE_SHARE_MAX
 
     def cause(self) -> str:
-        """Name the machine if it is full, and else the generator."""
+        """Describe the bottleneck: the machine if all its cores were busy, and otherwise the load generator."""
         took = f"took {self.running:.0%} of a core"
         if self.waiting > CORE_WAIT_SHARE_MIN:
             took += f" and waited for one {self.waiting:.0%} of the time"
@@ -62,9 +78,10 @@ class Cores(NamedTuple):
 
 
 def of_step(window: Window, usual_s: float) -> str:
-    """Return what limited the step of a search that was too slow. ``usual_s`` is the latency at a low rate, or 0.
+    """Describe the bottleneck of a ``--dkv-find-limit`` step that was too slow.
 
-    A cluster with a backlog holds all users. Requests are then late or queued through no fault of the generator.
+    ``usual_s`` is the latency at a low rate, or 0. If the cluster has a backlog, all users are waiting for it. Requests
+    are then late or queued through no fault of the load generator.
     """
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
@@ -91,10 +108,11 @@ def _has_backlog(window: Window, usual_s: float) -> bool:
 
 
 def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:
-    """Return the line for a window in which users ran. ``waited_s`` sums all requests' times, also of failed ones.
+    """Return the "limited by …" line, which names the bottleneck of a measurement window in which users ran.
 
-    Only dkv's users can keep a rate, so only their test can search for the highest one. Users that never pause,
-    and yet seldom wait for an answer, wait for their turn in the generator.
+    ``waited_s`` is the sum of the latencies of all requests, including failed ones. ``--dkv-find-limit`` is suggested
+    only if ``has_our_users``, because only dkv's user classes can send at a fixed rate. If users never pause and yet
+    seldom wait for an answer, they are waiting to be scheduled, so the load generator is the bottleneck.
     """
     in_flight = waited_s / window.seconds
     waiting = min(1.0, waited_s / window.user_s)

@@ -12,7 +12,10 @@ from dkv_harness.results.request_log import Route, title_of
 
 
 class LongestByName:
-    """A route takes 29 KB per hour. Unlike a percentile, the longest latency of several workers needs no histogram."""
+    """The maximum latency of each route (a request's name and method) in each second of a test.
+
+    A route takes 29 KB per hour. Unlike a percentile, the maximum can be merged across workers without a histogram.
+    """
 
     def __init__(self) -> None:
         self._longest_ms: defaultdict[Route, BySecond] = defaultdict(BySecond)
@@ -20,7 +23,10 @@ class LongestByName:
         """The number of seconds in which each route had a success."""
         self._at_s = 0
         self._latest_ms: dict[Route, float] = {}
-        """The second ``_at_s``, which is not in ``_longest_ms`` yet. A dict is faster for each request."""
+        """Each route's maximum latency in the current second (``_at_s``), which is not yet in ``_longest_ms``.
+
+        It is kept apart because a plain dict is faster to update for each request.
+        """
 
     def succeeded(self, now_s: float, route: Route, took_ms: float) -> None:
         if int(now_s) != self._at_s:
@@ -45,7 +51,10 @@ class LongestByName:
             seconds[at_s] = max(took_ms, seconds.get(at_s, 0))
 
     def shown(self) -> dict[str, BySecond]:
-        """Return the latencies of the names that came most steadily, or none if they are not worth showing."""
+        """Return the latencies for the chart: those of the request names that had a success in the most seconds.
+
+        The result is empty if a chart by name is not worth showing.
+        """
         self._flush()
         routes = self._longest_ms.keys()
         if not stalls_by_name.are_worth_showing([title_of(route, routes) for route in routes]):

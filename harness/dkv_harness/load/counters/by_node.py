@@ -16,7 +16,7 @@ BITS = 8
 
 
 class LatenciesByNode:
-    """The successes of each node's address and each request name, by their latency in µs."""
+    """Latency histograms of successful requests, in µs: one for each pair of node address and request name."""
 
     def __init__(self) -> None:
         self._micros: defaultdict[tuple[str, str], Counter[int]] = defaultdict(Counter)

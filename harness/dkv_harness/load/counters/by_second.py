@@ -10,7 +10,10 @@ BLOCK_S = 256
 
 
 class BySecond(Mapping[int, float]):
-    """The numbers are in arrays of BLOCK_S seconds, where NaN stands for a second without one."""
+    """A compact mapping from seconds to numbers.
+
+    The numbers are stored in arrays of BLOCK_S seconds each. NaN marks a second that has no number.
+    """
 
     def __init__(self) -> None:
         self._blocks: dict[int, array[float]] = {}

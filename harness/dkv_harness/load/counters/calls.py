@@ -1,7 +1,8 @@
-"""Knows what each user of this process is waiting for. Locust tells of a request only when it has ended.
+"""Tracks the request that each Locust user of this process is waiting for.
 
-Locust has no event for a beginning, so ``patches`` wraps its HTTP clients. A user of another kind has a client of its
-own: all that is known of such a user is how long it has been within a task without reporting a request.
+Locust reports a request only when it has ended, and has no event for its start. So ``patches`` wraps Locust's HTTP
+clients. For a user with any other client, all that is known is how long it has been within a task without reporting a
+request.
 """
 
 from __future__ import annotations
@@ -26,17 +27,21 @@ class Calls:
 
     def __init__(self) -> None:
         self.open: dict[object, tuple[float, str, Name]] = {}
-        """The beginning, the method and the name of each request."""
+        """Maps each greenlet that is waiting for a request to the request's start time, method and name."""
         self.silent: dict[object, tuple[float, str, Name]] = {}
-        """For each user of another kind that is within a task: when its silence began, and its last request."""
+        """Tracks the users that are within a task and use a client that is not instrumented.
+
+        It maps each one's greenlet to the time since which it has reported no request, and its last request's method
+        and name.
+        """
         self.classes: dict[object, str] = {}
-        """The name of each such user's class."""
+        """Maps the greenlet of each user in ``silent`` to the name of the user's class."""
         self.in_on_start: dict[object, float] = {}
         """When each user that is in its ``on_start`` began that."""
         self.answered_by: dict[object, str] = {}
         """The node that has answered the request which one of dkv's users is about to report."""
         self.ledger = Ledger(0)
-        """That of the current test."""
+        """The ``Ledger`` that counts the requests of the current test."""
         self.user_ended_s = 0.0
         """When a user last ended, by ``shared_clock``."""
 
@@ -52,7 +57,9 @@ class Calls:
         self.user_ended_s = CLOCK.now_s()
 
     def silent_classes(self) -> list[tuple[str, float]]:
-        """Return each class that has a user in ``silent``, with the longest silence."""
+        """Return the name of each user class in ``silent``, with the longest time for which a user reported
+        no request.
+        """
         now_s = time.perf_counter()
         latest_first = sorted(self.silent.items(), key=lambda item: -item[1][0])
         return [*{self.classes[greenlet]: now_s - began_s for greenlet, (began_s, _, _) in latest_first}.items()]
@@ -63,9 +70,10 @@ class Calls:
         return sum(now_s - began_s > ON_START_S_MAX for began_s in self.in_on_start.values())
 
     def is_cut_off(self) -> bool:
-        """Whether a success is reported only because its greenlet is being killed, as by Locust's ``measure``.
+        """Whether the success that is being reported is false, because the request's greenlet is being killed.
 
-        Locust's users call ``on_stop`` while they handle that same exception, and the requests there are real.
+        Locust's ``measure`` context manager reports such false successes. Requests in ``on_stop`` are real, although
+        Locust calls that method while it handles the same ``GreenletExit``.
         """
         if not isinstance(error := sys.exception(), GreenletExit) or getcurrent() in self.open:
             return False
@@ -73,18 +81,25 @@ class Calls:
         return handler is not None and not handler.tb_frame.f_globals.get("__name__", "").startswith("locust.user")
 
     def close(self, error: BaseException | None = None) -> None:
-        """End the current greenlet's call. If Locust has stopped the user by ``error``, the request stays open."""
+        """End the current greenlet's call.
+
+        If ``error`` is the ``GreenletExit`` with which Locust stops a user, the request is recorded as unanswered.
+        """
         call = self.open.pop(getcurrent(), None)
         if call and isinstance(error, GreenletExit):
             self.ledger.abandoned.append(wait_of(call))
 
     def killed(self, error: GreenletExit, of_user: object) -> None:
-        """End the call of a greenlet that is killed. During a test, a locustfile may kill its own greenlets."""
+        """End the call of a greenlet that is being killed.
+
+        The request is recorded as unanswered only if the test is stopping or the greenlet is the user's own
+        (``of_user``). A locustfile may kill other greenlets on purpose during a test.
+        """
         self.close(error if self.ledger.is_stopping or getcurrent() is of_user else None)
 
 
 CALLS = Calls()
-"""One for the process, as Locust's classes are."""
+"""The single instance for this process. It is global because the Locust classes that report to it are global."""
 
 
 def wait_of(call: tuple[float, str, Name]) -> Wait:

@@ -22,25 +22,43 @@ from dkv_harness.results.folded_table import FoldedTable
 from dkv_harness.results.request_log import Request, RequestLog, Route
 
 SETTLE_S = 120.0
-"""Longer than a worker's report can be late, and than a command waits between two of its acts."""
+"""The age at which requests are summarised ("folded"), because all reports and events of their time are known.
+
+It exceeds the maximum delay of a worker's report, and the longest wait between two actions of one testbed command.
+"""
 OPEN_S_MAX = 900.0
-"""For how long an unanswered request holds up the folding. One that hangs for ever must not fill the memory."""
+"""The maximum time for which an unanswered request delays the summarising ("folding") of later requests.
+
+Without it, a request that hangs for ever would let the request log fill the memory.
+"""
 BUCKET_S = 0.125
 STEP_REQUESTS = 500
-"""A step folds one bucket, or moves STEP_REQUESTS into buckets."""
+"""The number of requests that one step of ``Folded.fold`` moves from the log into time buckets.
+
+A step either does that or summarises one bucket.
+"""
 BITS = 8
-"""The leading bits of a latency that a row keeps, which is exact to 0.4 %."""
+"""The number of leading bits of a latency that are kept in the table of events. The error is at most 0.4 %."""
 PERIODS_MAX = 64
-"""The most periods with a histogram for each route. Half as many still give three to each of a test's ten stretches."""
+"""The maximum number of time periods for which ``SuccessesByPeriod`` keeps a histogram of each route.
+
+Beyond it, periods are merged in pairs. The remaining half still gives three periods to each tenth of a test.
+"""
 GAPS_MAX = 10_000
-"""The most gaps between requests that are kept for a term. One is enough for its warning."""
+"""The maximum number of gaps between requests that are kept for one requirement term.
+
+A single gap is enough to produce the warning that the term's requests were not being sent.
+"""
 
 Pauses = dict[tuple[str, str, float], float]
-"""As ``Window.pauses_s``."""
+"""The type of ``Window.pauses_s``: maps a stream's name, method and start of a wait to the wait's length."""
 
 
 class Folded:
-    """The requests that have left the log. ``is_used`` is false as long as the log has them all."""
+    """A summary of the requests that were removed ("folded") from the request log of a long test to save memory.
+
+    ``is_used`` is false as long as the log still has all requests.
+    """
 
     def __init__(self) -> None:
         self.is_used = False
@@ -53,7 +71,9 @@ class Folded:
         self._observed_by_streams: dict[Term, _Observed] = {}
 
     def require(self, terms: Iterable[Term]) -> None:
-        """Keep the gaps between the requests that these terms are about."""
+        """Set the requirement terms. For each term on a stall or recovery, the gaps between its requests are
+        recorded.
+        """
         of_times = [term for term in terms if term.measure in EVENT_TIMES]
         self._observed = {term: _Observed(term, self.table) for term in of_times}
         self._observed_by_streams = {term: _Observed(term, self.table) for term in of_times}
@@ -88,18 +108,27 @@ class Folded:
                 yield from bucket.requests()
 
     def slowest(self) -> Iterator[Request]:
-        """Yield some requests, among which are the slowest one before any bucket, and the slowest one after it."""
+        """Yield a small set of requests that includes, for any time bucket, the slowest request before it and
+        after it.
+        """
         yield from (*self._slower_than_earlier, *self._slower_than_later)
         yield from self.unfolded()
 
     def observed(self, term: Term) -> list[Request]:
-        """Return a few long requests that leave the same gaps as the folded ones, as far as the term cares."""
+        """Return a few long artificial requests that cover the periods in which the term's folded requests were
+        running.
+
+        They leave the same gaps as the real requests, except for gaps that do not matter to the term.
+        """
         if not self.is_used:
             return []
         return [*self._observed[term].requests(), *self._observed_by_streams[term].requests()]
 
     def _take(self, log: RequestLog) -> Iterator[None]:
-        """The log grows between two steps, so the last step must take all that is left."""
+        """Move the requests from ``log`` into time buckets, and yield after each STEP_REQUESTS of them.
+
+        The log grows between two steps, so the last step must leave it empty.
+        """
         while True:
             for began_s, took_s, writes, code, held_s, _, route in log.pop(STEP_REQUESTS):
                 self._buckets[math.floor(began_s / BUCKET_S)].note(began_s, took_s, writes, code, held_s, route)
@@ -125,7 +154,11 @@ class Folded:
         self._slower_than_later.append(request)
 
     def _thin_out(self, pauses_s: Pauses, until_s: float) -> None:
-        """Of a stream's pauses that lie within one window, or between the same two, keep only the longest."""
+        """Drop old stream pauses from ``pauses_s``, keeping only each stream's longest pause in each period.
+
+        A period is one event's window, or the time between two windows. A pause that outlasts its period is always
+        kept.
+        """
         old = sorted(pause for pause in as_requests(pauses_s) if pause.ended_s < until_s)
         for observed in self._observed_by_streams.values():
             observed.add(old)
@@ -181,7 +214,10 @@ class SuccessesByPeriod:
 
 
 class _Observed:
-    """The times in which a term's requests were under way. Gaps within its limit or outside all windows are closed."""
+    """The periods in which at least one request covered by a requirement term was in flight.
+
+    Two periods are merged if the gap between them is within the term's limit, or lies outside all event windows.
+    """
 
     def __init__(self, term: Term, table: FoldedTable) -> None:
         self._is_about = lru_cache(None)(lambda route, writes: is_about(term, route, writes))

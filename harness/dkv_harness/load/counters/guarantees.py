@@ -1,4 +1,7 @@
-"""The failure codes by which dkv's users report that a store has broken a guarantee. No event excuses them. Pure."""
+"""The failure codes by which dkv's Locust users report that a store has broken a guarantee. Pure.
+
+Unlike ordinary failures, these are not tolerated during an event such as an injected fault.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,18 @@ VIOLATIONS = {
     TWO_LEADERS: "two instances held the lock at once",
     EXPIRED_EARLY: "a key expired before its TTL",
 }
-"""These fail every test."""
+"""The failure codes that always fail a test, each with its description."""
 LOSSES = {REGISTRATION_LOST: "a living instance's key vanished", LOCK_LOST: "the leader lost its lock"}
-"""These fail a test unless a requirement allows them. A correct store causes them too, in an outage beyond the TTL."""
+"""The failure codes for a lost key or lock. They fail a test unless a requirement allows them.
+
+Even a correct store causes them if an outage lasts longer than the TTL.
+"""
 
 
 class Breach(NamedTuple):
-    """The name and the code of such a failure, and when its request was due, in tenths of a second."""
+    """One broken guarantee: the request's name, the failure code, and when the request was due, in tenths of
+    a second.
+    """
 
     name: str
     code: str
@@ -37,5 +45,8 @@ class Breach(NamedTuple):
 
 
 def is_breach(method: str, name: str, code: str) -> bool:
-    """Whether one of dkv's users has reported such a failure. A locustfile's own codes may mean anything."""
+    """Whether a failure is a broken guarantee that one of dkv's user classes has reported.
+
+    The code alone does not decide that, because a locustfile may use the same code with another meaning.
+    """
     return (code in VIOLATIONS or code in LOSSES) and (method == fleet_rows.METHOD or name == "kv:event")

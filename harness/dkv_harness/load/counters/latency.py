@@ -42,28 +42,31 @@ class Part(StrEnum):
     """How and when requests ended. The values are the fields of a worker's report."""
 
     ANSWERED = "counts"
-    """Successes within the interval, by latency. Only these make the rate."""
+    """Successes within the measured interval, counted by latency. Only these count towards the throughput."""
     ANSWERED_LATER = "later"
     """Successes that were due within the interval and ended after it, by latency."""
     ANSWERED_OUTSIDE = "outside"
     """Successes of what a locustfile sends before or after the interval, by latency."""
     FAILED = "failures"
     FAILED_OUTSIDE = "failures outside"
-    """FAILED and FAILED_OUTSIDE count by code."""
+    """FAILED (within the measured interval) and FAILED_OUTSIDE (before or after it) count failures by error code."""
     WAITED = "waited"
-    """The requests of FAILED once more, by the time until they failed."""
+    """The same requests as in FAILED, but counted by the time that they took to fail."""
     OPEN = "open"
-    """Requests without an end, by age."""
+    """Requests that are still unanswered, counted by how long they have waited."""
 
 
 SUCCESSES = (Part.ANSWERED, Part.ANSWERED_LATER, Part.ANSWERED_OUTSIDE)
 FAILURES = (Part.FAILED, Part.FAILED_OUTSIDE)
 Which = str | Collection[Route] | None
-"""Chooses requests: by one of their ``spellings``, by their routes, or all."""
+"""A selection of requests: a name (any of its ``spellings``), a collection of routes, or None for all requests."""
 
 
 class Latencies:
-    """The requests of each route, and their figures. Workers ``encode`` theirs, and the master sums them by ``add``."""
+    """Latencies and failures for each route (a request's name and method), and the statistics computed from them.
+
+    Each worker serialises its counts with ``encode``, and the master sums them with ``add``.
+    """
 
     def __init__(self) -> None:
         self._parts = {part: defaultdict[Route, Counter[Any]](Counter) for part in Part}
@@ -79,7 +82,7 @@ class Latencies:
             self._parts[Part.WAITED][name, method][rounded(round(seconds * 1e6))] += 1
 
     def waiting(self, name: str, seconds: float, method: str = "") -> None:
-        """Count an open request's age. That request is no success."""
+        """Record how long a request that is still unanswered has waited. It does not count as a success."""
         self._parts[Part.OPEN][name, method][rounded(round(seconds * 1e6))] += 1
 
     def put_outside(self) -> None:
@@ -155,7 +158,10 @@ class Latencies:
         return self._sum(None, Part.OPEN).total()
 
     def failed_per_cent(self, name: Which = None) -> float | None:
-        """Return the share of failures in the interval, or of all requests if that is greater; None if none ended."""
+        """Return the percentage of requests that failed, or None if no request ended.
+
+        It is computed for the measured interval and for the whole test, and the greater value is returned.
+        """
         failed = self.failure_count(name)
         ended = failed + self.successes(name)
         if not ended:
@@ -168,7 +174,10 @@ class Latencies:
         return self._sum(name, Part.ANSWERED).total() / seconds
 
     def _times(self, name: Which) -> tuple[Counter[int], Counter[int]]:
-        """Return the answers and the waits. A name that is used only outside the interval, as a logout, has those."""
+        """Return two histograms: the latencies of successes, and the waiting times of failed or unanswered requests.
+
+        For a name that occurs only outside the measured interval, such as a logout, the successes outside it are used.
+        """
         if name is None:
             name = self.routes() - {NO_WAIT}
         answers = self._timed(name, Part.ANSWERED, Part.ANSWERED_LATER)

@@ -1,6 +1,6 @@
-"""``Ledger`` has the requests of one test: each that began is answered, has failed, or is still open. Pure.
+"""``Ledger`` counts the requests of one test. Every request is either answered, failed or still open. Pure.
 
-A worker's ledger holds only what it has not yet reported. Times are those of ``shared_clock``.
+A worker's ledger holds only what the worker has not yet reported to the master. Times are those of ``shared_clock``.
 """
 
 from __future__ import annotations
@@ -26,22 +26,27 @@ from dkv_harness.runtime.masking import masked
 
 NAMES_MAX = 100
 OTHERS = "(other names)"
-"""A process counts NAMES_MAX names apart, besides those of terms, and the rest together. A locustfile that does not
-name its requests has a name for each URL.
+"""The name under which requests are counted together once a process has seen NAMES_MAX different names.
+
+Names that occur in a requirement are always counted separately. The limit is needed because a locustfile that does not
+name its requests produces one name for each URL.
 """
 OTHER_CODES = "(other codes)"
 """Stands for all codes after the first NAMES_MAX, since a locustfile's own message may differ for each failure."""
 
 
 class Wait(NamedTuple):
-    """A request that has no answer, or a user's silence after such a request."""
+    """A wait in progress: an unanswered request, or the time since a user last reported the named request."""
 
     began_s: float
     age_s: float
     method: str
     name: str
     may_be_asleep: bool = False
-    """Whether it is a block that a locustfile has timed itself. That may hold a sleep, so it never fails by its age."""
+    """Whether the wait is a code block that the locustfile times itself.
+
+    Such a block may contain a sleep, so it never counts as failed just for taking long.
+    """
 
 
 class Users(NamedTuple):
@@ -50,11 +55,11 @@ class Users(NamedTuple):
     open: Sequence[Wait] = ()
     silent: Sequence[Wait] = ()
     stopped_s: float = math.inf
-    """When the last user ended, if none runs."""
+    """When the last user ended. It is infinite while any user still runs."""
     starting: int = 0
     """How many of the users that the pacer has added are not yet ready to send."""
     paced: Sequence[str] = ()
-    """The classes of which a user has waited for the pacer."""
+    """The names of the user classes in which at least one user has waited for the pacer to schedule a request."""
     silent_classes: Sequence[tuple[str, float]] = ()
     """The classes of the users in ``silent``, each with its longest silence."""
     in_on_start: int = 0
@@ -67,23 +72,27 @@ class Row(NamedTuple):
     name: str
     is_write: bool
     has_term: bool
-    """Whether a term counts all failures of these requests."""
+    """Whether a requirement term such as ``failures<1%`` covers all failures of these requests."""
 
 
 class Ledger:
-    """The counts since the last reset (``window``), and if they are wanted each second's and each request's results."""
+    """The request counts of one test.
+
+    ``window`` has the counts since the last reset. If enabled, ``timeline`` has the results of each second, and ``log``
+    has those of each request.
+    """
 
     def __init__(self, began_s: float) -> None:
         self.window = Window(began_s)
         self.began_s = began_s
-        """When the measured interval began. Unlike that of ``window``, it stays at a reset."""
+        """When the measured interval began. Unlike ``window.began_s``, it does not change at a reset."""
         self.timeline = Timeline()
         self.log = RequestLog()
         self.folded = Folded()
         self.keeps_seconds = self.keeps_requests = False
         self.users: dict[str, Users] = {}
         self.abandoned: list[Wait] = []
-        """The requests whose users Locust has stopped, with their ages then."""
+        """The requests that were unanswered when Locust stopped their users, with how long each had waited by then."""
         self.breaches: Counter[Breach] = Counter()
         """The broken guarantees of the whole test. No reset removes them."""
         self.reset_s = 0.0
@@ -96,13 +105,15 @@ class Ledger:
         self.is_stopping = False
         self._codes: set[str] = set()
         self.at_list_end: Ledger | None = None
-        """The ledger whose window and open requests are those of ``prolong``."""
+        """The snapshot of this ledger's window and open requests that ``prolong`` took when the list of
+        events ended.
+        """
         self._frozen: Ledger | None = None
         self._stopped: Ledger | None = None
         self.require(())
 
     def require(self, terms: Iterable[Term]) -> None:
-        """Count apart the requests that these terms name."""
+        """Set the requirement terms. The requests that they name are always counted under their own names."""
         self._terms = [*terms]
         self.folded.require(self._terms)
         self._rows: dict[tuple[str, str], Row] = {}
@@ -206,7 +217,10 @@ class Ledger:
         return self.keeps_requests or age_s >= PAUSE_S_MIN
 
     def fold(self, now_s: float, windows: Sequence[EventWindow]) -> Iterator[None]:
-        """Fold the requests that are old enough, in short steps. A frozen ledger has its own copy of the log."""
+        """Summarise ("fold") the logged requests that are old enough, and yield after each short step.
+
+        It stops once the ledger is frozen, because the frozen snapshot has its own copy of the log.
+        """
         if self.frozen_s < math.inf:
             return
         open_since_s = [wait.began_s for users in self.users.values() for wait in users.open]
@@ -229,19 +243,19 @@ class Ledger:
         return Request(wait.began_s, wait.age_s, row.is_write, "", is_open=True, route=(row.name, wait.method))
 
     def latencies_by_time(self) -> Iterator[Alike]:
-        """Yield all requests of a test that has been judged."""
+        """Yield the start time, route and latency of all requests, folded or not, after the test has been judged."""
         yield from self.folded.table.latencies()
         yield from (Alike(each.began_s, each.route, each.took_s) for each in self.log.requests())
 
     def prolong(self) -> None:
-        """Note that the measurement goes on beyond its list of events."""
+        """Save a snapshot in ``at_list_end``, because the measurement continues after the list of events has ended."""
         ended = self.at_list_end = copy(self)
         ended.window = deepcopy(self.window)
         ended.users = {**self.users}
         ended.abandoned = [*self.abandoned]
 
     def freeze(self) -> None:
-        """End what is ``measured``, although the load goes on."""
+        """End the measurement while the load continues: take the snapshot that ``measured`` returns from now on."""
         frozen = self._frozen = copy(self)
         frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
         frozen.abandoned = [*self.abandoned]
@@ -250,7 +264,10 @@ class Ledger:
         frozen._frozen = None
 
     def stop(self) -> None:
-        """Note that the test stops. Its users may still send, and a master's workers do so until it has cleaned up."""
+        """Mark the test as stopping, and take the snapshot that ``at_stop`` returns.
+
+        Users may still send requests afterwards. Workers do so until the master has cleaned up.
+        """
         stopped = self._stopped = copy(self)
         stopped.window = copy(self.window)
         stopped.users = {**self.users}
@@ -261,17 +278,22 @@ class Ledger:
 
     @property
     def at_stop(self) -> Ledger:
-        """The ledger whose times of failures and successes, and whose open requests, are those of ``stop``."""
+        """The snapshot that ``stop`` took, or this ledger if the test is not stopping yet.
+
+        The snapshot preserves the times of the failures and successes, and the open requests.
+        """
         return self._stopped or self
 
     @property
     def measured(self) -> Ledger:
-        """The requests that terms and tables are about: those up to ``freeze``, or else all."""
+        """The ledger on which requirements and result tables are based: the snapshot from ``freeze``, or else
+        this one.
+        """
         return self._frozen or self
 
     @property
     def frozen_s(self) -> float:
-        """When the ledger was frozen, which may be never."""
+        """When ``freeze`` ended the measurement, or infinity if it was not called."""
         return self._frozen.window.ended_s if self._frozen else math.inf
 
     @property
@@ -284,7 +306,7 @@ class Ledger:
 
     @property
     def users_stopped_s(self) -> float:
-        """When the last user of all processes ended by itself, which may be never."""
+        """When the last user of all processes ended by itself, or infinity if any user still runs."""
         return max((users.stopped_s for users in self.users.values()), default=math.inf)
 
     def cut(self) -> Window:

@@ -1,4 +1,4 @@
-"""``Processors`` measures how much of a core this process gets, how long it waits for one, and how busy all are."""
+"""``Processors`` measures this process's CPU time, its time waiting for a core, and how busy all cores are."""
 
 from __future__ import annotations
 

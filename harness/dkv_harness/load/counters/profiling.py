@@ -1,4 +1,4 @@
-"""Builds the profile of one window of a test from its counters, and has its cause named. Pure."""
+"""Builds the resource profile of one measurement window from its counters, and diagnoses its slow requests. Pure."""
 
 from __future__ import annotations
 
@@ -62,7 +62,9 @@ def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> I
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What a cause is found from, beside a window and its profile."""
+    """The further data from which the cause of slow requests is diagnosed, besides a window and its resource
+    profile.
+    """
 
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
@@ -72,7 +74,7 @@ class Evidence:
 
 
 def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level: str, evidence: Evidence) -> Diagnosis:
-    """Name the cause of a window's slow requests. ``level`` is that of the reads."""
+    """Diagnose the cause of a measurement window's slow requests. ``level`` is the consistency level of the reads."""
     focus = slow_requests.focus_of(window, terms)
     if focus is None:
         return diagnose(profile, None, mean_ms=None)

@@ -35,7 +35,7 @@ EVENT_TIMES = {
     "read-stall": "read_stall_ms",
     "recovery": "recovery_ms",
 }
-"""Maps each time that is measured only for events to its field in ``Cost``."""
+"""Maps each duration that is measured only for events, such as ``stall``, to the name of its field in ``Cost``."""
 EACH_EVENT = 0
 
 _TERM = re.compile(r"(?:(.+)\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
@@ -178,9 +178,10 @@ def judge(
     *,
     has_fleet: bool = False,
 ) -> list[Finding]:
-    """Evaluate each term. ``seconds`` is the length of the measured interval.
+    """Evaluate each requirement term. ``seconds`` is the length of the measured interval.
 
-    ``costs`` is the table of events, whose first row is the quiet (baseline) window. ``nodes`` is what they used.
+    ``costs`` is the table of events, whose first row is the quiet (baseline) window. ``nodes`` is the resource usage of
+    the nodes.
     """
     findings = []
     for term in terms:
@@ -248,7 +249,10 @@ def _of_events(term: Term, costs: Sequence[Cost], if_silent: float | None) -> Fi
 
 
 def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
-    """Name a row that the term is about and that lacks requests; "" if there is none."""
+    """Return the name of an incomplete row of the table of events that the term refers to, or "" if there is none.
+
+    A row is incomplete if some of its requests are missing.
+    """
     for number, cost in enumerate(costs[1:], 1):
         if cost.is_incomplete and term.event in (EACH_EVENT, number):
             return f"event {number}"
@@ -294,7 +298,10 @@ def is_about(term: Term, route: Route, is_write: bool) -> bool:
 
 
 def counts_failures(terms: Iterable[Term], route: Route) -> bool:
-    """Whether a term counts all failures of a route, whenever they come. That term alone then judges them."""
+    """Whether a ``failures`` term for the whole test covers this route.
+
+    If so, that term alone decides whether the route's failures fail the test, whenever they occur.
+    """
     names = (None, *spellings(*route))
     return any(term.measure == FAILURES and term.event is None and term.name in names for term in terms)
 

@@ -19,7 +19,10 @@ from dkv_harness.results.causes import NodeProfile
 from dkv_harness.runtime.node_names import by_number
 
 POINTS_MAX = 10_000
-"""The most readings that a counter keeps: three hours, in 240 KB. Then every second one is dropped."""
+"""The maximum number of readings that a counter keeps, which covers three hours and takes 240 KB.
+
+When it is reached, every second reading is dropped.
+"""
 
 
 class Quantity(Enum):
@@ -111,7 +114,11 @@ class Resources:
         return sorted({node for _, node in self._counters if node}, key=by_number)
 
     def mean(self, quantity: Quantity, from_s: float, to_s: float, node: str = "") -> float | None:
-        """Return a period's mean, or None if nothing was counted. Of peers, it is the last that a majority needs."""
+        """Return the mean of a quantity over a period, or None if nothing was counted.
+
+        A round trip time has one mean for each peer. The result is then that of the slowest peer that is needed for a
+        majority.
+        """
         if (quantity, node) not in self._counters:
             return None
         means = [counter.mean(from_s, to_s) for counter in self._counters[quantity, node].values()]
@@ -145,5 +152,8 @@ class Resources:
 
 
 def at_most_all(share: float | None) -> float | None:
-    """Cap a share of throttled time. The kernel adds up that of all cores."""
+    """Cap the fraction of time for which a process was throttled at 1.
+
+    It can exceed 1 because the kernel sums the throttled time of all cores.
+    """
     return share and min(1.0, share)

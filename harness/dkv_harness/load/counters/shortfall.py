@@ -1,4 +1,7 @@
-"""The rule for whether an open loop makes its load, both before a test's events and at its end. Pure."""
+"""Decides whether a test at a fixed rate (an open loop) has sent too few requests. Pure.
+
+The same rule is applied before the test's events begin and at the test's end.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +14,24 @@ MISSING_S_MAX = 1.0
 latter allows for the test's start and end, and for moving a dead worker's load to the others.
 """
 UNDER_WAY_S = 0.2
-"""The requests of this much time may be missing from any count, because they or a worker's report are under way."""
+"""A tolerance: the requests of this many seconds may be missing from any count.
+
+Those requests, or the worker's report that contains them, may still be in flight.
+"""
 ONLY_OURS = "a rate paces only the operations of a KvUser, so set the load of other clients by -u and wait_time"
 
 
 def is_short(due: float, made: int, seconds: float, test_s: float) -> bool:
-    """Whether a test of ``test_s`` falls short, if all of it goes like these ``seconds``."""
+    """Whether a test that lasts ``test_s`` would send too few requests, judging by a sample of ``seconds``.
+
+    In the sample, ``due`` requests were scheduled and ``made`` requests were made.
+    """
     share_max = max(MISSING_SHARE_MAX, MISSING_S_MAX / test_s, UNDER_WAY_S / seconds)
     return due - made > max(1, due * share_max)
 
 
 def rate_to_try(answered_per_s: float) -> float:
-    """Return about half of what was answered, since events and pauses need room to spare."""
+    """Return a lower rate to try: about half the measured throughput, since events and pauses need spare capacity."""
     return float(f"{answered_per_s / 2:.1g}")
 
 
@@ -32,7 +41,7 @@ def sent(window: Window) -> int:
 
 
 def of_test(window: Window, rate_per_s: float) -> str:
-    """Return a sentence if a finished test has sent too few requests, else ""."""
+    """Return a message if a finished test has sent too few requests for its rate, and otherwise ""."""
     due = window.due or rate_per_s * window.seconds
     made = sent(window)
     if not is_short(due, made, window.seconds, window.seconds):

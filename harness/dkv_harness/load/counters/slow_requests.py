@@ -1,8 +1,8 @@
-"""Finds the requests that a test's cause must explain, and the node or the event in which they are concentrated. Pure.
+"""Selects the slow requests that a diagnosis must explain, and finds the node or event where they cluster. Pure.
 
-They are those of the latency term that was missed by most. Without such a term, they are the reads or the writes,
-whichever waited longer in all, at the latency that splits their waiting time in half. A single long stall can so
-outweigh thousands of fast requests, as it does for the users.
+They are the requests of the latency requirement that was missed by the largest factor. If none was missed, they are the
+reads or the writes, whichever have the greater total waiting time. The latency to explain is then the one that splits
+that waiting time in half. So a single long stall can outweigh thousands of fast requests, as it does for the users.
 """
 
 from __future__ import annotations
@@ -21,16 +21,24 @@ from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.results.request_log import Alike, Route
 
 SLOW_SHARE = 0.5
-"""A request is slow from this share of the latency to explain, so that a p99 stands for more than a few requests."""
+"""A request counts as slow if it took at least this fraction of the latency that is being diagnosed.
+
+The fraction is below 1 so that the diagnosis of a p99 rests on more than a few requests.
+"""
 SLOW_COUNT_MIN = 5
 OTHERS_COUNT_MIN = 20
 CONCENTRATION_MIN = 3
-"""Slow requests are concentrated where there are SLOW_COUNT_MIN, and where they are CONCENTRATION_MIN times as frequent
-as among the other requests, of which there must be OTHERS_COUNT_MIN.
+"""Thresholds for deciding that slow requests are concentrated at one node or in one event.
+
+That node or event must have at least SLOW_COUNT_MIN slow requests. They must be CONCENTRATION_MIN times as frequent
+there as among the other requests, and there must be at least OTHERS_COUNT_MIN other requests.
 """
 NODE_SHARE_MIN = 2 / 3
 EVENT_SHARE_MIN = 0.4
-"""A node or an event must also have this share of the slow requests. A list often has two events that stall alike."""
+"""The minimum share of all slow requests that one node, or one event, must have to be named as their location.
+
+The share for events is below a half, because a list of events often has two that cause similar stalls.
+"""
 ANSWERING_SHARE_MIN = 0.2
 """A node that answered this share of the slow requests may be their cause."""
 
@@ -38,7 +46,11 @@ _BOTH = frozenset({Limiter.DISK, Limiter.NETWORK})
 _WRITES = ("kv:set", "kv:delete", "kv:txn", "kv:rmw")
 _READS = ("kv:get", "kv:scan")
 _WAITS_OF_READS = {"linearizable": frozenset({Limiter.NETWORK}), "strong": _BOTH}
-"""A linearizable read waits for a majority's answer, and a strong one goes through the log. The others are local."""
+"""What a read waits for at each consistency level.
+
+A linearizable read waits for a majority's answer, and a strong read goes through the log. Reads at other levels are
+served locally.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +65,7 @@ class Focus:
 
 
 def focus_of(window: Window, terms: Iterable[Term]) -> Focus | None:
-    """Choose the requests to explain; None if no request has a latency."""
+    """Choose the slow requests whose cause is to be diagnosed. Return None if no request has a latency."""
     latencies = window.latencies
     missed = _most_missed(window, terms)
     routes = latencies.routes(missed.term.name if missed else None)
@@ -102,7 +114,10 @@ def _count_from(times: Mapping[int, int], from_us: float) -> int:
 
 
 def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str]) -> SlowRequests:
-    """Return what is known of these requests, but for their event. ``names`` maps addresses to the nodes' names."""
+    """Describe the slow requests that ``focus`` selects, except for the event in which they occurred.
+
+    ``names`` maps addresses to node names.
+    """
     latencies = window.latencies
     slow_by_route = {route: _count_from(_times(latencies, [route]), focus.from_us) for route in focus.routes}
     slow = sum(slow_by_route.values())
@@ -125,7 +140,10 @@ def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str])
 
 
 def waits_of(name: str, level: str) -> frozenset[Limiter]:
-    """Return which of the disk and the network a request is known to wait for. A locustfile's own may do anything."""
+    """Return which of disk and network a request with this name is known to wait for.
+
+    The result is empty for a locustfile's own requests, because they may do anything.
+    """
     if name in _WRITES:
         return _BOTH
     return _WAITS_OF_READS.get(level, frozenset()) if name in _READS else frozenset()

@@ -28,7 +28,10 @@ BITS = 7
 UNCOMPRESSED_S = 30
 """The latencies of older seconds are compressed, from up to 10 KB for each worker to about 300 bytes in all."""
 FIGURES_MAX = 2_000
-"""The most cached steps. A chart has 600, but their length changes as the test goes on."""
+"""The maximum number of chart points whose statistics are cached.
+
+A chart has 600 points, but the time that each covers changes as the test goes on.
+"""
 LEADS = "leads"
 JOINS = "joins"
 LEAVES = "leaves"
@@ -88,7 +91,7 @@ class Poll:
 
 
 class Usage(NamedTuple):
-    """A node's processor time since it started, and its resident memory."""
+    """A node's CPU time since it started, and its resident memory."""
 
     cpu_s: float
     memory_bytes: int
@@ -129,12 +132,12 @@ class Timeline:
         self.resources = Resources()
         self.by_name = LongestByName()
         self.watchers: defaultdict[str, BySecond] = defaultdict(BySecond)
-        """The number of watches at each node. It is counted only under a fleet."""
+        """The number of open watches at each node in each second. It is recorded only in a test with ``FleetUser``."""
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
         self.memberships: list[Membership] = []
         self.headline: Headline | None = None
-        """That of the latest poll."""
+        """The cluster's status line from the latest poll."""
         self.cores: defaultdict[str, BySecond] = defaultdict(BySecond)
         self.memory_bytes: defaultdict[str, BySecond] = defaultdict(BySecond)
         self._succeeded = BySecond()
@@ -255,7 +258,7 @@ class Timeline:
             self._voters = voters
 
     def note_cluster(self, now_s: float, nodes: Sequence[str], headline: Headline | None) -> None:
-        """Record the cluster's nodes and headline. A poll that has learnt no nodes ends no membership."""
+        """Record the cluster's nodes and its status line. If ``nodes`` is empty, the known members stay members."""
         self.headline = headline
         for node in nodes:
             if node not in self._members:
@@ -278,7 +281,11 @@ class Timeline:
 
 
 def _compress(micros: Mapping[int, int]) -> bytes:
-    """Store the differences between the sorted latencies, of which there are few distinct ones, and then the counts."""
+    """Compress a latency histogram with zlib.
+
+    The data is the differences between the sorted latencies, followed by the counts. The differences compress well
+    because they have few distinct values.
+    """
     latencies = sorted(micros)
     numbers = [later - earlier for earlier, later in pairwise([0, *latencies])]
     numbers += [micros[latency] for latency in latencies]

@@ -19,11 +19,17 @@ from dkv_harness.results.percentiles import percentile
 from dkv_harness.results.record import Affects, Caveat
 
 BY_LOCUST = "failures by Locust"
-"""The counter of the failures that Locust's own statistics were given."""
+"""The key in ``Window.counts`` for the number of failures that were reported to Locust's own statistics."""
 STREAMS = "streams"
-"""The counter of the reads of streamed answers. Locust never hears of a stream that lasts for the whole test."""
+"""The key in ``Window.counts`` for the number of reads from streamed responses.
+
+They are counted here because Locust never reports a stream that lasts for the whole test.
+"""
 PAUSE_S_MIN = 1.0
-"""A stream's shorter pause is kept only for a table of events, since any stream may be silent for twice as long."""
+"""The minimum length of a pause in a streamed response that is always recorded.
+
+Shorter pauses are recorded only for the table of events, since any stream is allowed to be silent for twice this long.
+"""
 LATE_MS_MAX = 1.0
 """A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
 LATE_SHARE_MAX = 0.5
@@ -31,7 +37,7 @@ LATE_SHARE_MAX = 0.5
 about the generator than about the cluster.
 """
 MESSAGES_MAX = 10
-"""The most texts of failures that are kept. Locust's own list of failures has all."""
+"""The maximum number of failure messages that are kept. Locust's own list of failures has all of them."""
 BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s", "observed_s", "blocked_s")
 """The fields of ``Window`` that have a time for each process."""
 
@@ -47,37 +53,56 @@ class Window:
         self.latencies = Latencies()
         self.by_node = LatenciesByNode()
         self.failed_at: Counter[tuple[float, bool]] = Counter()
-        """The failures without ``Row.has_term``, by their end in tenths of a second and by whether they are writes."""
+        """Counts failures by their end time, rounded to 0.1 s, and by whether the request was a write.
+
+        Failures that a requirement term covers (``Row.has_term``) are not included.
+        """
         self.last_s: dict[tuple[str, bool, bool], float] = {}
-        """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
+        """The time of the latest success and of the latest failure for each request name.
+
+        The key is (name, is a write, failed). Only the failures that ``failed_at`` counts are included.
+        """
         self.answered: Counter[tuple[str, bool]] = Counter()
-        """The successes of which ``last_s`` has the last, by their name and by whether they are writes."""
+        """Counts successes by (name, is a write). ``last_s`` has the time of the latest success for each."""
         self.pauses_s: dict[tuple[str, str, float], float] = {}
-        """The longest wait after which a stream got data: by its name, its method, and when it began."""
+        """Maps (name, method, start time) to the longest wait for a streamed response's data that began at
+        that time.
+        """
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.core_wait_s: defaultdict[str, float] = defaultdict(float)
-        """How long each of those processes was ready to run, and had no core."""
+        """For each process that generates load: how long it was ready to run but had to wait for a CPU core."""
         self.machine_busy_s: defaultdict[str, float] = defaultdict(float)
-        """For each of those processes: the mean time for which the cores that it may use were not idle."""
+        """For each process that generates load: the mean time for which the cores that it may use were not idle."""
         self.observed_s: defaultdict[str, float] = defaultdict(float)
-        """For each of those processes: the elapsed time that the three counters above cover."""
+        """For each process that generates load: the elapsed time that its CPU counters cover.
+
+        Those counters are ``cpu_s``, ``core_wait_s`` and ``machine_busy_s``.
+        """
         self.blocked_s: defaultdict[str, float] = defaultdict(float)
-        """For each of those processes: the time by which a repeating timer was late in all."""
+        """For each process that generates load: how long it was blocked, measured as the total delay of a periodic
+        timer.
+        """
         self.late_micros: Counter[int] = Counter()
         """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
-        """BY_LOCUST and STREAMS; an open loop's ``queued`` and ``unsent`` requests, and its users ``added``."""
+        """Further counters, by name.
+
+        The keys are BY_LOCUST and STREAMS. A test at a fixed rate also has ``queued`` and ``unsent`` for its requests,
+        and ``added`` for the users that were added to keep the rate.
+        """
         self.empty: Counter[str] = Counter()
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
         self.messages: dict[tuple[str, str], str] = {}
         """The text of the first failure of a locustfile's own requests, by its name and its code."""
         self.nodes: Nodes = {}
-        """What the nodes used. It is filled in only to judge the window."""
+        """The CPU and memory usage of the nodes. It is filled in only when the window is checked against
+        requirements.
+        """
         self.due = 0.0
         """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
         self.user_s = 0.0
-        """The sum of the times for which Locust's users ran. It is not counted at a worker either."""
+        """The total running time of all Locust users. Only the process that leads the test counts it, not a worker."""
 
     @property
     def seconds(self) -> float:
@@ -113,7 +138,7 @@ class Window:
         )
 
     def begin(self, now_s: float) -> None:
-        """Begin the period anew. The requests so far stay counted, as outside of it."""
+        """Restart the measurement period at ``now_s``. Earlier requests stay counted, but as outside the period."""
         self.began_s = now_s
         self.latencies.put_outside()
         self.by_node = LatenciesByNode()
@@ -135,7 +160,9 @@ class Window:
         return self.latencies.encode() | own | times | {"empty": dict(self.empty), "messages": [*self.messages.items()]}
 
     def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
-        """Add the measurements that a worker's ``encode`` returned, which may be later than the period."""
+        """Add the measurements that a worker's ``encode`` returned. ``is_later`` says that the period had already
+        ended.
+        """
         self.latencies.add(encoded, is_later=is_later)
         self.by_node.add(encoded.get("by_node", ()))
         self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
@@ -170,7 +197,7 @@ class Window:
         return f"load generator: {'; '.join(parts)}"
 
     def generator_warnings(self) -> Iterator[Caveat]:
-        """Yield how the generator has distorted the results."""
+        """Yield a warning for each way in which the load generator has distorted the results."""
         latency = (Affects.LATENCY,)
         both = (Affects.LATENCY, Affects.THROUGHPUT)
         if self.generator_share > GENERATOR_SHARE_MAX:

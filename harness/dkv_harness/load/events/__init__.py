@@ -1,1 +1,4 @@
-"""The course of a test, and its events: those of the list, and those that came by hand."""
+"""Drives a load test from start to end, and handles its events, such as faults.
+
+Events are either listed in ``--dkv-events`` or caused manually while the test runs.
+"""

@@ -14,15 +14,22 @@ import msgspec
 from dkv_harness.history.events import Event
 
 OPERATIONS_PER_KEY = 6
-"""After this many operations the clients move on to a new key. With a single key, a later write would hide a lost one
-from the final reads.
+"""The number of operations after which the clients move on to a new key.
+
+With a single key, a later write would overwrite a lost write, and the final reads could not detect the loss.
 """
 KEYS_PER_BATCH = 2_000
-"""The keys of about seven minutes. Judging them takes about 10 MiB."""
+"""The number of keys in one batch of the history.
+
+The clients use that many in about seven minutes. Checking one batch for linearizability takes about 10 MiB.
+"""
 
 
 class BatchedHistory:
-    """The events of the keys that ``key_of`` names. ``prefix`` begins each of these keys."""
+    """The recorded history of client operations, stored in compressed batches of keys.
+
+    ``key_of`` chooses the key for each operation. All keys start with ``prefix``.
+    """
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix

@@ -1,7 +1,8 @@
-"""Finds the events of a test that are not in its list, and gives each a window in the table of events. Pure.
+"""Finds the events of a test that are not in ``--dkv-events``, and gives each a window in the table of events. Pure.
 
-Commands that were given by hand, and crashes, come from the testbed's record. Polls add only what no act explains: new
-leaders, changes of members and silent nodes. That is all that is known of a cluster which the testbed does not run.
+Manual commands and crashes come from the testbed's record. Polls of the cluster add only the changes that no recorded
+command explains: new leaders, membership changes and unresponsive nodes. For a cluster that the testbed does not run,
+the polls are the only source.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ from dkv_harness.survey.survey import State
 POLLED_LEAD_S = 0.5
 """A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
 UNSEEN_S = 2.0
-"""The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
+"""The maximum delay with which a poll notices a change.
+
+For an unresponsive node, a poll waits 1 s for the list of its faults and another 1 s for its status.
+"""
 _ENDED_BY = {
     **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
     **{each.verb: each.ended_by for each in DEFINITIONS if each.ended_by},
@@ -46,7 +50,10 @@ _POLLED: dict[str, tuple[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What happened to the cluster during a test. The acts of the process ``listed_by`` are those of the list."""
+    """What happened to the cluster during a test: polled conditions, testbed commands (acts) and crashes.
+
+    ``listed_by`` is the id of the process that runs ``--dkv-events``. Acts of any other process were made manually.
+    """
 
     spans: Sequence[Span] = ()
     acts: Sequence[Act] = ()
@@ -81,9 +88,9 @@ def windows(
 
 
 def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> Disturbances:
-    """Return when the first event began that was listed or made by hand, and when each change of the cluster was over.
+    """Return when the first deliberate event (listed or manual) began, and when each change of the cluster was over.
 
-    A crash, a silence or an election that nobody asked for is no such event, and excuses nothing.
+    A crash, an unresponsive node or an election that no command caused is not deliberate, and excuses no failures.
     """
     events = [(act.began_s - LEAD_S, act.done_s) for act in seen.acts if act.began_s < now_s]
     events += [(window.at_s - LEAD_S, window.done_s or now_s) for window in listed if window.at_s]
@@ -100,7 +107,10 @@ def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindo
 
 
 def _commands(seen: Seen, ends: Mapping[Act, float], window_s: float) -> Iterator[EventWindow]:
-    """Yield a window for each command by hand. That of a pause or a slowdown lasts as long as the fault."""
+    """Yield an event window for each command that was given manually.
+
+    The window of a pause or a slowdown lasts as long as the fault.
+    """
     commands: dict[tuple[int, float], list[Act]] = {}
     for act in seen.acts:
         if act.pid != seen.listed_by:
@@ -115,7 +125,11 @@ def _commands(seen: Seen, ends: Mapping[Act, float], window_s: float) -> Iterato
 
 
 def ends_s(acts: Sequence[Act]) -> dict[Act, float]:
-    """Return when the fault that each act made was ended, which may be never. Any other act ends when it is done."""
+    """Map each testbed command (act) to the time at which its effect ended.
+
+    For an injected fault, that is when the fault was removed, or infinity if it never was. For any other act, it is
+    when the act was done.
+    """
     ordered = sorted(acts, key=lambda act: act.done_s)
     removed_s = {act.nodes: act.done_s for act in reversed(ordered) if act.verb == "remove"}
     found = {}
@@ -169,14 +183,21 @@ def _polled(
 
 
 def _causes(cause: Span, state: str) -> bool:
-    """Whether a polled condition explains a state: any fault a new leader, and an injected fault a silence."""
+    """Whether the polled condition ``cause`` explains why a node entered ``state``.
+
+    Any fault explains a new leader. An injected fault also explains a node that does not answer.
+    """
     if cause.condition.state == LEADS or cause.condition.label == LEADERLESS:
         return False
     return state == LEADS or (state == SILENT and cause.condition.state != SILENT)
 
 
 class _Periods:
-    """Periods that may overlap. A long test has thousands, and is asked for its windows while it generates load."""
+    """A set of time periods, which may overlap, with a fast check of whether a time lies in any of them.
+
+    The check must be fast: a long test has thousands of periods, and its event windows are computed while load is
+    generated.
+    """
 
     def __init__(self, periods: Iterable[tuple[float, float]]) -> None:
         ordered = sorted(periods)

@@ -1,4 +1,7 @@
-"""``Course`` takes a test from its first request to its planned end: by a rate, a search or a list of events."""
+"""``Course`` drives a load test from its first request to its planned end.
+
+It follows a given request rate, a search for the highest rate, or a list of events.
+"""
 
 from __future__ import annotations
 
@@ -33,18 +36,27 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
     from locust.env import Environment
 
 LOWERINGS_MAX = 3
-"""How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
+"""The maximum number of times that the default rate is lowered when the cluster cannot sustain it.
+
+Each time at least halves the rate, so if three times do not help, the rate is not the problem.
+"""
 ORDER_S = 1.5
-"""How long before a timed event the quiet window is judged at the latest, so that the event still comes on time."""
+"""The baseline (quiet) window is evaluated at least this long before the first event that has a fixed time.
+
+That leaves enough time for the event to start punctually.
+"""
 CATCH_UP_S = 1.0
-"""The time for a load that is behind its rate to catch up, as it does if the cause was a hiccup."""
+"""How long a load that has fallen behind its rate gets to catch up. It does if the cause was only a brief pause."""
 OVERTIME_S_MAX = 15.0
-"""How long the load goes on after a list, for failures to end. Clients that reconnect slowly need about half of it."""
+"""The maximum time for which the load continues after the last listed event, to see whether failures stop.
+
+Clients that reconnect slowly need about half of it.
+"""
 OVERTIME_POLL_S = 0.25
 
 
 class Steered(Paced, Protocol):
-    """What ``Course`` needs of the run."""
+    """The interface that ``Course`` needs from the ``Run`` whose test it drives."""
 
     environment: Environment
     plan: flags.Plan
@@ -56,7 +68,7 @@ class Steered(Paced, Protocol):
 
 
 class Course:
-    """The course of one test. ``trouble`` says why it could not be followed to its end."""
+    """Drives one load test to its planned end. If that end could not be reached, ``trouble`` says why."""
 
     def __init__(self, run: Steered, events: EventRun, edits: Edits) -> None:
         self._run = run
@@ -74,7 +86,7 @@ class Course:
         self._is_making_up = False
 
     def follow(self) -> None:
-        """Return at the test's planned end. At a plain rate there is none."""
+        """Drive the test, and return at its planned end. A test at a constant rate has no planned end."""
         run = self._run
         plan = self._run.plan
         if not plan.rate_per_s:
@@ -118,7 +130,10 @@ class Course:
         return max(0.0, time.monotonic() - self._measured_from_s)
 
     def make_up_for_warm_up(self, run_time_s: float) -> None:
-        """Let the load go on until ``run_time_s`` were measured. A second call, as at Ctrl-C, ends that wait."""
+        """Keep the load running until ``run_time_s`` seconds have been measured, not counting the warm-up.
+
+        A second call, as happens at Ctrl-C, ends the first call's wait.
+        """
         if self._is_making_up:
             self._is_making_up = False
             return
@@ -127,7 +142,11 @@ class Course:
             sleep(SHARE_S)
 
     def _wait_spawned(self) -> None:
-        """Wait until all users run. A master says so after a second, even if its workers still prepare their data."""
+        """Wait until all users are running.
+
+        A Locust master reports that after one second even if its workers are still preparing data, so the workers are
+        checked too.
+        """
         self.all_spawned.wait()
         workers = getattr(self._run.environment.runner, "clients", None)
         until_s = time.monotonic() + READY_S
@@ -145,7 +164,10 @@ class Course:
         run.say(f"dkv: the fleet is still behind after {fleet_start.START_S_MAX:g} s; the events begin anyway")
 
     def _may_lower(self) -> bool:
-        """Whether the rate is the default, and nobody relies on it: the run is neither gated nor kept."""
+        """Whether the rate may be lowered automatically.
+
+        It may if the user gave no ``--dkv-rate``, no requirement is checked, and no ``--dkv-out`` saves the results.
+        """
         options = self._run.options
         return not (str(options.dkv_rate).strip() or self._run.plan.terms or options.dkv_out)
 
@@ -179,7 +201,11 @@ class Course:
         sleep(max(0, until_s - CLOCK.now_s()))
 
     def _events_at(self, rate_per_s: float, lowerings: int, *, is_repeat: bool = False) -> None:
-        """Carry out the events if the quiet window bears this rate. Else repeat it, then lower the rate or give up."""
+        """Run the events at ``rate_per_s`` if the baseline (quiet) window shows that this rate can be sustained.
+
+        Otherwise repeat the baseline once. If that fails too, lower the rate at most ``lowerings`` times, and then give
+        up.
+        """
         run = self._run
         began_s = self._begin()
         self._measure_from_now()
@@ -214,7 +240,10 @@ class Course:
         self._warm_up.drain(self._run.plan.await_s)
 
     def _rate_to_try(self, rate_per_s: float) -> float | None:
-        """Return a lower rate if the test would fall short at this pace. Users send no faster than they are served."""
+        """Return a lower rate if the throughput so far is too low for ``rate_per_s``, and otherwise None.
+
+        It counts the requests that have ended, because users cannot send faster than they get answers.
+        """
         run = self._run
         run.collect()
         window = run.ledger.window
@@ -246,9 +275,9 @@ class Course:
             self._wait_failures_end(until_s)
 
     def _wait_answers(self, until_s: float) -> None:
-        """Measure on until each request that is open now has its answer, or has failed by its age.
+        """Keep measuring until each request that is open now is answered, or has waited long enough to count as failed.
 
-        A hang that began late in the list looks like a request that is merely under way.
+        Otherwise a hang that began near the end of the events would look like a request that is merely in flight.
         """
         run = self._run
         ended_s = CLOCK.now_s()
@@ -260,7 +289,7 @@ class Course:
             run.collect()
 
     def _do_failures_last(self) -> bool:
-        """Whether failures that would fail the test are not known to have ended."""
+        """Whether there are failures that would fail the test, and that may still be going on."""
         run = self._run
         run.collect()
         are_judged = getattr(run.options, "exit_code_on_error", 1)
@@ -270,7 +299,7 @@ class Course:
         )
 
     def _wait_failures_end(self, until_s: float) -> None:
-        """End the measurement, but keep up the load and the faults."""
+        """End the measurement, but keep the load and the faults until the failures stop or ``until_s`` is reached."""
         self._run.ledger.freeze()
         self._run.say(
             f"dkv: requests still fail; the load continues until they succeed, for {OVERTIME_S_MAX:g} s at most"

@@ -42,16 +42,25 @@ from dkv_harness.results.request_log import Request
 from dkv_harness.runtime.shared_clock import CLOCK
 
 FOLD_PERIOD_S = 20.0
-"""How often a long test folds its requests. Each time it reads the cluster's whole record of commands."""
+"""How often a long test summarises ("folds") its logged requests to save memory.
+
+Each time, it reads the testbed's whole record of commands.
+"""
 FOLD_PAUSE_S = 0.002
 FOLD_SHARE = 0.25
-"""Folding pauses for the users, and then works for this share of the time that they took. So it delays no request for
+"""How much time the summarising ("folding") of logged requests may take, relative to Locust's users.
+
+Folding yields to the users, and then works for this fraction of the time that they took. So it delays no request for
 long, and still keeps up in a busy process.
 """
 
 
 class EventRun:
-    """The events of one test. Every test has one, since events may be made by hand; ``prepare`` adds listed events."""
+    """Runs and tracks the events of one test.
+
+    Every test has an ``EventRun``, since events can be caused manually at any time. ``prepare`` adds those of
+    ``--dkv-events``.
+    """
 
     def __init__(self, cluster: UnderLoad, ledger: Ledger, window_s: float) -> None:
         self._cluster = cluster
@@ -66,9 +75,12 @@ class EventRun:
         self._began_s = CLOCK.now_s()
         self._ended_s = 0.0
         self._earlier = {*self._acts(), *cluster.crashes()}
-        """What happened before the test. Its times would not tell that, after a reboot or a step of the clock."""
+        """The testbed commands and crashes that were already recorded before the test, and that are therefore ignored.
+
+        Their timestamps cannot be trusted to show that, because of reboots and changes of the clock.
+        """
         self._crashes: dict[Crash, Crash] = {}
-        """Each crash with the time of the wall clock, and with that of the test."""
+        """Maps each crash with its wall-clock time to the same crash with its time on the test's clock."""
         self._process: EventProcess | None = None
         self._of_process = ExitStack()
         self._listed_by = 0
@@ -80,9 +92,11 @@ class EventRun:
         self._is_recording = False
 
     def watch_traffic(self, tasks: Group) -> None:
-        """Find out whether the application uses this cluster. Call it before ``prepare``, and before the load.
+        """Start checking whether the application sends requests to this cluster. Call it before ``prepare`` and the
+        load.
 
-        A node cannot tell the recorded clients from the application, so those wait for the answer, or for ``record``.
+        A node cannot distinguish the application's requests from those of the clients that record a history. So those
+        clients start only once application traffic has been seen, or when ``record`` is called.
         """
         traffic = self._traffic = Traffic(self._cluster.served())
 
@@ -101,7 +115,7 @@ class EventRun:
                 self._traffic.note(served)
 
     def record(self) -> None:
-        """Let the recorded clients begin, unless they have."""
+        """Start the clients that record a history for the linearizability check, unless they have already started."""
         if self._recorded is not None and not self._is_recording:
             self._look_for_traffic()
         if self._recorded is not None and not self._is_recording:  # Another greenlet may have been quicker.
@@ -160,7 +174,10 @@ class EventRun:
                 self._process.send(None)
 
     def finish(self) -> None:
-        """Wait until the cluster has the faults that it had before, and check the recorded clients' history."""
+        """Wait until the events' faults are undone, then check the recorded clients' history for linearizability.
+
+        Faults that the cluster had before the test remain.
+        """
         self.stop_clock()
         if self._listener is not None:
             self._listener.join(END_S)
@@ -189,7 +206,10 @@ class EventRun:
         return by_hand.disturbed(self.seen(), self.windows[1:], self._began_s, ended_s)
 
     def happened(self, measured_s: float, ended_s: float) -> Happened:
-        """Return the events of a finished test. They have windows, up to ``measured_s``, if it kept its requests."""
+        """Return the events of a finished test.
+
+        If the test logged its individual requests, the result includes the events' windows, up to ``measured_s``.
+        """
         has_requests = self._ledger.log or self._ledger.folded.is_used
         windows = self._windows(min(self._ended_s, measured_s), self.windows) if self.windows or has_requests else []
         when = "before the first event" if self.windows else "during the test"

@@ -1,4 +1,4 @@
-"""What the quiet window, the time before a test's first event, says about its load. Pure."""
+"""Evaluates the load in the quiet window, which is the baseline period before a test's first event. Pure."""
 
 from __future__ import annotations
 
@@ -11,15 +11,21 @@ from dkv_harness.results.event_costs import SLOW_S
 from dkv_harness.results.request_log import Request
 
 JUDGED_S_MIN = 2.0
-"""The shortest load whose rate is judged. In a shorter one, opening the connections would decide."""
+"""The minimum duration of load from which its throughput is judged.
+
+In a shorter period, the time for opening connections would dominate the result.
+"""
 LEAD_S_MAX = 2.0
-"""The most by which a window opens before its event, so that half of a usual window is left to the event before."""
+"""The maximum time by which an event's window opens before the event.
+
+This leaves half of a window of the usual length to the previous event.
+"""
 
 
 def is_strained(requests: Sequence[Request], generator_share: float, idle_latency_s: float) -> bool:
-    """Whether a rate that was held leaves no room for events: the generator is busy, or the load makes requests slow.
+    """Whether a sustained rate leaves no spare capacity for events: the generator is busy, or requests are slow.
 
-    One pause is no strain, and neither is the latency that a distant cluster has without any load.
+    A single pause does not count as slowness. Neither does the latency that a distant cluster has without any load.
     """
     if not requests:
         return False

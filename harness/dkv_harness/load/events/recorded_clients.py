@@ -1,8 +1,8 @@
 """A few clients that run alongside the load and record their operations for a linearizability check.
 
 The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
-load generator. That process works until its input ends, and then reads every key once more. Meanwhile
-it sends the number of keys that it has read, and at last one ``Judged``.
+load generator. That process works until its input ends, and then reads every key once more. During those reads it
+reports how many keys it has read, and finally it sends one ``Judged``.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ progress. Their total time has no limit of its own, since the number of keys gro
 PROGRESS_S = 0.5
 """The shortest interval between two reports of progress."""
 NOTICE_S = 30.0
-"""How often long final reads are logged, since they would look like a hang."""
+"""The interval between log messages during the final reads of all keys, which could otherwise look like a hang."""
 
 
 class Judged(msgspec.Struct):
@@ -72,7 +72,7 @@ class Judged(msgspec.Struct):
 
 
 class Job(msgspec.Struct):
-    """The cluster of the clients. ``nodes`` is empty unless the system is not dkv."""
+    """Tells the recording clients' process which cluster to use. ``nodes`` is set only for systems other than dkv."""
 
     run_dir: str
     system: str
@@ -83,7 +83,10 @@ class Job(msgspec.Struct):
 
 
 class RecordedClients:
-    """Starts the process, and waits until it is ready. If it fails, the verdict says why."""
+    """Controls the child process whose clients record their operations for the linearizability check.
+
+    The constructor starts the process and waits until it is ready. If the process fails, ``verdict`` reports why.
+    """
 
     def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
         self._child = ChildProcess(
@@ -179,7 +182,10 @@ async def record_and_judge(
 
 
 class _FinalReads:
-    """Reads each key once more, since an early write may be lost late. ``unread`` counts the keys that it gave up."""
+    """Reads each key once more at the end of the test, since an early write may be lost much later.
+
+    ``unread`` counts the keys that could not be read.
+    """
 
     def __init__(self, recorder: Recorder, readers: Sequence[Client], on_progress: Callable[[int], None]) -> None:
         self._recorder = recorder
@@ -190,7 +196,10 @@ class _FinalReads:
         self.unread = 0
 
     async def add_to(self, events: list[Event]) -> None:
-        """Read the keys of ``events``, and append those reads. Once it has given up, it only counts the keys."""
+        """Read each key that occurs in ``events``, and append those reads to ``events``.
+
+        If earlier reads were given up, nothing is read any more, and the keys are only added to ``unread``.
+        """
         keys = [*{event.key: None for event in events if event.key}]
         if not self.unread:
             recorder = Recorder(self._recorder.clock, (events.append,), processes=self._recorder.processes)

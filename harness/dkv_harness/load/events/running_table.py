@@ -45,7 +45,7 @@ class RunningTable:
         self._finished: dict[tuple[float, float | None], Cost] = {}
         """By the bounds of the window."""
         self._progress = defaultdict[float, _Progress](_Progress)
-        """By the time at which the window opens."""
+        """The rows of the table, keyed by the time at which their window opens."""
         self._counted_s = -math.inf
         """Requests that ended before this time are not read again."""
         self._unserved: list[Request] = []

@@ -1,1 +1,4 @@
-"""The load of ``FleetUser``: instances that register, watch and elect a leader, and the writer that they follow."""
+"""The load of ``FleetUser``, which simulates a fleet of service instances.
+
+The instances register themselves, watch keys and elect a leader. One writer changes the keys that they watch.
+"""

@@ -29,7 +29,7 @@ from dkv_harness.systems.clients.adapted_client import FAILURES, ROUND_PAUSE_S, 
 T = TypeVar("T")
 
 TWO_ATTEMPTS_S = 2.0
-"""The timeout of a request that is safe to repeat. Two nodes are tried in it, for a second each."""
+"""The timeout of a request that is safe to retry. It allows attempts at two nodes, of one second each."""
 RETRY_S = 0.25
 """The pause after a failed renewal, as in dkv's client."""
 LOCK_WAIT_S = 86_400.0
@@ -37,7 +37,10 @@ LOCK_WAIT_S = 86_400.0
 
 
 class AdaptedStore(Store):
-    """An adapter's client runs one operation at a time, so each lease and each wait for a lock has its own."""
+    """Implements ``Store`` for a system other than dkv, by means of that system's adapter.
+
+    An adapter's client runs one operation at a time, so each lease and each wait for a lock gets its own client.
+    """
 
     def __init__(self, foreign: Foreign, timeout_s: float) -> None:
         self._foreign = foreign
@@ -46,7 +49,11 @@ class AdaptedStore(Store):
         self._resent_writes = foreign.client(random.Random(), TWO_ATTEMPTS_S)
 
     def write(self, values: Mapping[str, str]) -> None:
-        """A write that a dead leader has lost is resent early. Otherwise each failover would last for the timeout."""
+        """Set these keys atomically: first with short attempts, and if those fail, with the full timeout.
+
+        The short attempts resend a write that a dead leader has lost. Otherwise each failover would last as long as the
+        timeout.
+        """
         try:
             _call(self._resent_writes, lambda connection: connection.write_all(values), mutates=False)
         except Failed:  # The system may just be slow.
@@ -101,7 +108,11 @@ class AdaptedStore(Store):
 
     @contextmanager
     def locked(self, name: str, ttl_s: float) -> Iterator[Callable[[], bool]]:
-        """Each attempt has a new lease, since a node may undo a broken attempt after the next one has succeeded."""
+        """Wait for the lock ``name``, and hold it within the block. Yield a function that says whether it is still
+        held.
+
+        Each attempt uses a new lease, since a node may clean up a failed attempt after the next attempt has succeeded.
+        """
         while True:
             with self._client(LOCK_WAIT_S) as client, self._lease(ttl_s) as lease:
                 if _succeeds(lease.grant):

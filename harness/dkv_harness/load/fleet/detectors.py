@@ -1,9 +1,10 @@
-"""Judges what a fleet sees of its store: changes, registrations, leaders and expiries. Pure.
+"""Checks what a fleet of instances observes of its store: changes, registrations, leaders and expiries. Pure.
 
 Each detector takes observations with their times, and returns the ``Report``s that follow from them. Its
-``waiting_since_s`` says since when it has been waiting for the store, which is infinite if it is not waiting.
+``waiting_since_s`` is the time since which it has been waiting for the store, or infinity if it is not waiting.
 
-Revisions are compared only within one key, since a store with several groups orders nothing else.
+Revisions are compared only within one key, since a store with several Raft groups does not order the changes of
+different keys.
 """
 
 from __future__ import annotations
@@ -54,12 +55,20 @@ class Changes:
         self._overdue_at_s = -math.inf
         self._revisions: dict[str, int] = {}
         self._numbers: dict[str, int] = {}
-        """The highest number of each key. It is empty until a first change tells the writer's schedule."""
+        """The highest change number received for each key.
+
+        It is empty until the first change arrives, whose value shows the writer's schedule.
+        """
         self._reported = -1
-        """The highest number that needs no further report."""
+        """The highest change number that has already been reported, as delivered or as missed, or that needs
+        no report.
+        """
 
     def heard(self, key: str, revision: int, number: int, due_s: float, now_s: float) -> list[Report]:
-        """Note that the change ``number`` of a key has arrived. A change succeeds when all its keys have."""
+        """Record that change ``number`` has arrived for one key, and return the resulting reports.
+
+        A change counts as a success once it has arrived for all its keys.
+        """
         name, keys, period_s = self.series
         if revision <= self._revisions.get(key, -1):
             return [Report(name, 0.0, REPEATED)]
@@ -90,7 +99,7 @@ class Changes:
 
 
 class Presence:
-    """Follows a living instance's own key, which it began to register at ``began_s``.
+    """Detects whether a running instance loses its registration key, which it began to register at ``began_s``.
 
     A loss shows in two ways, in either order: the watch delivers the key's removal, and the client sets the key again.
     """
@@ -118,7 +127,10 @@ class Presence:
 
 
 class Leadership:
-    """Follows all contenders for one lock. They are in one process, so two that hold it are seen at the same moment."""
+    """Tracks all instances that compete for one lock, to detect a lost lock or two holders at once.
+
+    The instances are all in one process, so two holders are observed at the same moment.
+    """
 
     def __init__(self) -> None:
         self.waiting_since_s = math.inf

@@ -1,6 +1,7 @@
-"""``Fleets`` has one process's part of a test's fleets: its instances, and in the leading process the writers.
+"""``Fleets`` manages one process's part of the simulated fleets of service instances in a test.
 
-Each user class is a fleet of its own. Instances of different processes share nothing but the store and the clock.
+Each process has its own instances, and the process that leads the test also has the writers. Each user class is a
+separate fleet. Instances in different processes share nothing but the store and the clock.
 """
 
 from __future__ import annotations
@@ -39,13 +40,19 @@ class Orders(NamedTuple):
     test: str
     """The test's id, which is a part of all keys."""
     contending: str | None = None
-    """The id of the worker whose instances contend for the locks: "" while none has any, and None without workers."""
+    """The id of the worker whose instances compete for the locks.
+
+    It is "" while no worker has any instances, and None in a test without workers.
+    """
     stopped_s: float = math.inf
     """When the writers stopped. A master's workers run on for a while, and must expect no further change."""
 
 
 class Fleets:
-    """``orders`` returns the latest ones, which a worker gets from its master."""
+    """The fleet instances and writers that run in this process.
+
+    ``orders`` is a function that returns the current ``Orders``, which a worker gets from its master.
+    """
 
     def __init__(
         self, environment: Environment, cluster: UnderLoad, plan: Plan, timeout_s: float, orders: Callable[[], Orders]
@@ -82,7 +89,11 @@ class Fleets:
         instance.stop()
 
     def keep_checking(self) -> None:
-        """Report what no change announces, and replace contenders that have stopped, until killed."""
+        """Run periodic checks until killed.
+
+        They report what no watch event would show, such as overdue changes, and replace stopped instances that competed
+        for a lock.
+        """
         while True:
             sleep(CHECK_S)
             for shape, instances in [*self._instances.items()]:
@@ -91,7 +102,10 @@ class Fleets:
                     instance.check(self._until_s())
 
     def waits(self) -> list[Wait]:
-        """Return what is due and has not happened, as open requests. So a stall counts even if it outlasts the test."""
+        """Return the changes and other results that are due but have not arrived, as open requests.
+
+        That way a stall is counted even if it lasts beyond the end of the test.
+        """
         if self._last_waits is not None:
             return self._last_waits
         until_s = self._until_s()

@@ -1,4 +1,7 @@
-"""An ``Instance`` is one member of a fleet: it keeps its key, watches the flags and its peers, and may contend."""
+"""An ``Instance`` is one member of a simulated fleet.
+
+It keeps its registration key alive, watches the feature flags and its peers, and may compete for the leader lock.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,16 @@ from dkv_harness.load.patches.raised import OwnGreenlets
 from dkv_harness.runtime.shared_clock import CLOCK
 
 RETRY_S = 1.0
-"""The pause before a job that has failed begins again. All instances may fail alike, as for a wrong token."""
+"""The pause before a failed job is restarted. All instances may fail at once, for example with a wrong token."""
 LEADER_POLL_S = 0.05
-"""How often the leader looks whether it still holds the lock. That asks no node."""
+"""How often the fleet's leader checks whether it still holds the lock. The check is local and sends no request."""
 
 
 class Instance:
-    """It starts at once. Each of its jobs is a greenlet, and all share ``store``."""
+    """One simulated service instance, which starts running as soon as it is created.
+
+    Each of its jobs is a greenlet, and all jobs share the client ``store``.
+    """
 
     def __init__(self, shape: Shape, store: Store, report: Reporter) -> None:
         self.store = store
@@ -53,7 +59,7 @@ class Instance:
         self._report(self._presence.registered(self._revision(), CLOCK.now_s()))
 
     def waits(self) -> Iterator[tuple[str, float]]:
-        """Yield the name of each row that may be waiting, and since when."""
+        """Yield (request name, start of the wait) for each thing that this instance may be waiting for."""
         yield from ((changes.series.name, changes.waiting_since_s) for changes in self._changes)
         yield REGISTRATION, self._presence.waiting_since_s
 
@@ -75,7 +81,11 @@ class Instance:
                 sleep(RETRY_S)
 
     def _expect_changes(self) -> None:
-        """Begin anew with each watch. The one before has ended with an error, which announced the gap."""
+        """Reset the detectors of missed changes when a new watch opens.
+
+        The previous watch ended with an error, so the application knows of the gap, and the gap does not count as
+        missed changes.
+        """
         self._changes = [Changes(series, CLOCK.now_s()) for series in self._shape.series]
         self._changes_by_key = {key: changes for changes in self._changes for key in changes.series.keys}
 

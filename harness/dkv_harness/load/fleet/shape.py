@@ -10,9 +10,9 @@ from dkv_harness.load.clients.fleet_rows import DEPLOY, FLAG
 
 PREFIX = "load-fleet/"
 DEPLOY_KEYS_MAX = 1_000
-"""As many commands as a batch of dkv may have."""
+"""The maximum for ``deploy_keys``, which is the maximum number of commands in one dkv batch."""
 _COUNTS = {"contenders": 1_000, "deploy_keys": DEPLOY_KEYS_MAX, "value_bytes": 1 << 20}
-"""The attributes that are whole numbers from 0, with their maxima. All others are positive."""
+"""Maps each attribute that must be a non-negative integer to its maximum. All other attributes must be positive."""
 
 
 class Series(NamedTuple):
@@ -25,7 +25,10 @@ class Series(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """``root`` begins all keys of the fleet. ``InstanceUser`` describes the other fields, which are its attributes."""
+    """The settings of one simulated fleet. ``root`` is the prefix of all its keys.
+
+    The other fields are copies of the attributes of ``InstanceUser``, and are described there.
+    """
 
     root: str
     ttl_s: float

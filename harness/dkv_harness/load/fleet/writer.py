@@ -1,4 +1,7 @@
-"""The ``Writer`` of a fleet changes its flags on a schedule, and registers instances that die at once."""
+"""The ``Writer`` of a simulated fleet changes the feature flags on a schedule.
+
+It also registers instances that never renew their keys, as if they had died at once.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ Reporter = Callable[[Iterable[Report]], None]
 
 
 class Writer:
-    """It runs in the process that leads the test, so that it outlives any worker. Each job has a client of its own."""
+    """Writes the changes that one fleet's instances watch, and checks that the keys of dead instances expire.
+
+    It runs in the process that leads the test, so that it outlives any worker. Each of its jobs has its own client.
+    """
 
     def __init__(self, shape: Shape, new_store: Callable[[], Store], report: Reporter) -> None:
         self._shape = shape
@@ -35,7 +41,7 @@ class Writer:
         """For each series: when the first change that is not yet acknowledged was due, or will be."""
 
     def start(self, tasks: Group) -> None:
-        """Run in these greenlets until they are killed."""
+        """Spawn the writer's jobs in the greenlet group ``tasks``. They run until they are killed."""
         began_s = CLOCK.now_s()
         for place, series in enumerate(self._shape.series):
             # Deploys fall between two flags. Otherwise each would delay a flag.
@@ -44,11 +50,15 @@ class Writer:
         tasks.spawn(self._watch_expiries)
 
     def waits(self) -> Iterator[tuple[str, float]]:
-        """Yield the name of each row that may be waiting, and since when."""
+        """Yield (request name, start of the wait) for each write that may be waiting for its acknowledgement."""
         yield from ((WRITE, due_s) for due_s in self._due_s.values())
 
     def _keep_changing(self, series: Series, began_s: float) -> None:
-        """Send each change until it is acknowledged, as ``Changes`` expects. After a stall, the backlog follows."""
+        """Write the changes of ``series`` on schedule, and resend each until it is acknowledged, as ``Changes``
+        expects.
+
+        After a stall, the overdue changes are sent one after the other.
+        """
         with closing(self._new_store()) as store:
             for number in count():
                 due_s = self._due_s[series.name] = began_s + number * series.period_s

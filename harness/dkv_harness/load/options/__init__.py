@@ -1,1 +1,1 @@
-"""The ``--dkv-…`` flags: their values, their edits during a test, and those without effect."""
+"""The ``--dkv-…`` flags: parses them, applies edits made during a test, and finds settings that have no effect."""

@@ -25,15 +25,24 @@ NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 SPREAD = "spread"
 EVENTS_RATE_PER_S = 500
-"""The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
+"""The default request rate of a test with events.
+
+It is a tenth of what a cluster on two cores can serve, and still gives one request every 2 ms.
+"""
 NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser"
 COMMAND_S = 1
 """About how long an event's command takes."""
 EVENT_REQUESTS_MAX = 200_000
-"""A test with more requests folds them into the rows of its table of events. Judging this many at once takes 80 MB."""
+"""The number of logged requests from which a test summarises them into its table of events while it runs.
+
+Evaluating this many requests at once takes 80 MB.
+"""
 TIMEOUT_S = 5.0
 WORKER_AWAIT_S_MAX = 45.0
-"""A worker's longest wait for answers at a test's end. Locust ends one that has read no heartbeat for a minute."""
+"""The maximum time for which a worker waits for answers at the end of a test.
+
+Locust ends a worker that has not read a heartbeat for a minute.
+"""
 VALUE_BYTES = 100
 RECORD_BYTES = 1_000
 VALUE_BYTES_MAX = 64 * 1024 * 1024
@@ -54,13 +63,16 @@ _MULTIPLES = {"k": 1_000, "M": 1_000_000}
 
 
 class NeedsKvUser(ValueError):
-    """A rate was asked of users that keep their own pace. A Locust that ``measure`` started exits with EXIT_CODE."""
+    """Raised if a rate is requested, but no user class is a ``KvUser``, the only kind that can send at a given rate.
+
+    A Locust process that ``dkv-harness measure`` started then exits with EXIT_CODE.
+    """
 
     EXIT_CODE = 78
 
 
 class _Joined(argparse.Action):
-    """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
+    """An argparse action that joins the values of a repeated flag, with ``const`` as the separator, so none is lost."""
 
     def __call__(
         self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: str | None = None
@@ -70,7 +82,7 @@ class _Joined(argparse.Action):
 
 
 class _GivenKeys(argparse.Action):
-    """Notes that the number of keys was given, since it may equal the default."""
+    """An argparse action that records that ``--dkv-keys`` was given, since the given value may equal the default."""
 
     def __call__(
         self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: str | None = None
@@ -80,15 +92,19 @@ class _GivenKeys(argparse.Action):
 
 
 def are_keys_given(options: argparse.Namespace) -> bool:
-    """Whether the user has chosen the number of keys. A script and Locust's page set it without the parser.
+    """Whether the user has chosen the number of keys.
 
-    ``measure`` clears ``dkv_keys_given`` for a number that it has chosen itself.
+    A script or Locust's web UI sets the number without the argument parser, so there any value but the default counts
+    as chosen. ``measure`` clears ``dkv_keys_given`` for a number that it has chosen itself.
     """
     return bool(getattr(options, "dkv_keys_given", options.dkv_keys != KEYS))
 
 
 def note_typed_keys(options: argparse.Namespace, typed: str) -> None:
-    """Note the field of Locust's page. Any edit counts as given, even ``10k`` in place of the default."""
+    """Mark ``--dkv-keys`` as given if the text ``typed`` into Locust's web UI differs from the current value.
+
+    Any edit counts, even ``10k`` in place of the equal default.
+    """
     if typed != str(options.dkv_keys):
         options.dkv_keys_given = True
 
@@ -119,7 +135,10 @@ def _keys(text: str) -> int:
 
 
 def _one_line(events: str) -> str:
-    """Drop a list's comments and line ends, which would affect a list after it, and which the page's field lacks."""
+    """Convert a list of events to one line without comments.
+
+    A comment or line end would affect a list that is appended to this one, and the web UI's field has only one line.
+    """
     return ("; ".join(parts_of(events)) or ";") if {"#", "\n"} & set(events) else events
 
 
@@ -226,14 +245,17 @@ class Plan:
     level: str = "linearizable"
     has_our_users: bool = True
     await_s: float = TIMEOUT_S
-    """How long the requests of dkv's users are awaited at the end."""
+    """How long a test waits at its end for the open requests of dkv's user classes."""
     has_fleet: bool = False
     changes_per_s: float | None = None
-    """``--dkv-rate``, if it is for a fleet's writer. It is that unless a ``KvUser`` runs too."""
+    """The changes per second of a fleet's writer, or None. ``--dkv-rate`` sets it if no ``KvUser`` runs in the test."""
 
     @property
     def is_closed_loop(self) -> bool:
-        """Whether the users send less while the store is slow. A fleet's writer keeps its schedule."""
+        """Whether the test is a closed loop, in which users send fewer requests while the store is slow.
+
+        A test with a fleet is not a closed loop, because the fleet's writer keeps to its schedule.
+        """
         return not self.rate_per_s and not self.has_fleet
 
     def awaits(self, name: str) -> bool:

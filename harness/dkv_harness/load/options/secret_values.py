@@ -1,4 +1,7 @@
-"""Tells ``masking`` the secrets among a test's options, whether a flag, a variable, a file or the page gave them."""
+"""Registers the secrets among a test's options with ``masking``, so that they are hidden in all output.
+
+It covers values from flags, environment variables, configuration files and the web UI.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ def hide(options: Namespace) -> None:
 
 
 def _may_be_secret(value: object, default: object) -> bool:
-    """A switch is no secret, nor is a number that was left at its default, such as that of ``--requests-per-token``."""
+    """Whether an option's value could be a secret.
+
+    A boolean or None cannot. Nor can a number that was left at its default, such as that of ``--requests-per-token``.
+    """
     return not isinstance(value, bool | None) and not (isinstance(value, int | float) and value == default)
 
 

@@ -13,9 +13,9 @@ _SETTING = re.compile(r"^[ \t-]*dkv-(events|require)[ \t=:]+(.*?)(?:[ \t]+;(.*?)
 
 
 def in_configuration(file: str, text: str, options: Namespace) -> Iterator[str]:
-    """Yield a sentence for each part of the events or the requirement in a ``locust.conf`` that Locust has skipped.
+    """Yield a warning for each part of the events or the requirement in a ``locust.conf`` that Locust has skipped.
 
-    Locust reads only a setting's last line, and takes what follows " ;" for a comment. Raises ValueError if such a
+    Locust reads only a setting's last line, and treats what follows " ;" as a comment. Raises ValueError if such a
     comment is itself a list of events or a requirement.
     """
     settings = _SETTING.findall(text)

@@ -17,8 +17,10 @@ from dkv_harness.load.patches.runners import runner_of
 FLEET_OPERATIONS = ("watch", "lease")
 PROPOSED_USERS = 12
 PROPOSED_SPAWN_RATE = 6
-"""What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
-nodes on two cores can serve, and in which a failover stands out.
+"""The number of users and the spawn rate that the form in Locust's web UI proposes for dkv's user classes.
+
+With their pauses, these users make about 500 requests per second. Five nodes on two cores can serve that, and it is
+enough to make a failover clearly visible.
 """
 
 
@@ -56,7 +58,9 @@ def is_fleet(user: Any) -> bool:
 
 
 def uses_cluster(user: Any) -> bool:
-    """Whether dkv leads a class's users to the cluster, so that a host names that cluster and no application."""
+    """Whether a user class sends to the cluster itself, so that its ``host`` means the cluster and not an
+    application.
+    """
     return is_ours(user) or is_fleet(user)
 
 
@@ -71,14 +75,20 @@ def is_addable(user: Any) -> bool:
 
 
 def left_out(environment: Environment) -> list[str]:
-    """Return a warning for each class that gets no user at a rate. Under a shape it may still get one."""
+    """Return a warning for each user class that gets no user in a test at a fixed rate.
+
+    There are no warnings under a load shape, which may still start such a user later.
+    """
     counts = runner_of(environment).target_user_classes_count
     idle = [user for user in environment.user_classes if not is_addable(user) and not counts.get(user.__name__)]
     return [] if environment.shape_class else [f"{user.__name__} has no user: raise -u" for user in idle]
 
 
 def propose_users(environment: Environment, options: Namespace) -> None:
-    """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
+    """Prefill the number of users and the spawn rate in Locust's web UI.
+
+    Nothing is changed if a number of users was given, or if the test starts without the form.
+    """
     has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
     if has_form and getattr(options, "num_users", 0) is None and all(map(uses_cluster, environment.user_classes)):
         options.num_users = PROPOSED_USERS
@@ -86,7 +96,10 @@ def propose_users(environment: Environment, options: Namespace) -> None:
 
 
 def follow_ramp(environment: Environment, options: Namespace) -> None:
-    """Install ``--dkv-ramp``, if given, as Locust's load shape. Raises ValueError if it is invalid or there is one."""
+    """Install ``--dkv-ramp``, if given, as Locust's load shape.
+
+    Raises ValueError if the ramp is invalid, or if the test already has a load shape.
+    """
     if not options.dkv_ramp:
         return
     if environment.shape_class is not None:
@@ -96,9 +109,10 @@ def follow_ramp(environment: Environment, options: Namespace) -> None:
 
 
 def fit_users(environment: Environment, system: str, operations: Sequence[str]) -> None:
-    """Remove the tasks that need more than ``operations``, for a test of a system other than dkv.
+    """Remove the tasks that a system other than dkv cannot run, because they need more than its ``operations``.
 
-    Raises ValueError for a user class that cannot run. A worker does not, since it has the classes of all tests.
+    Raises ValueError for a user class that cannot run at all. A worker does not raise, since it also has classes that
+    this test does not use.
     """
     lacking = {"scan", "txn", "watch", "delete"} - set(operations)
     for user in environment.user_classes:

@@ -9,25 +9,39 @@ from __future__ import annotations
 from collections.abc import Callable
 
 ADDS_PER_TICK = 4
-"""The most users that are added at once. More would take the generator all its time until the next tick."""
+"""The maximum number of users that are added in one tick of the pacer.
+
+Starting more would take all of the load generator's time until the next tick.
+"""
 BUSY_SHARE = 0.6
 PERIOD_S = 0.1
 """The generator is *busy* if it ran or waited for a core for over BUSY_SHARE of the last period."""
 BUSY_ADDS_EVERY_S = 0.02
 """A busy generator still adds a user this often, in case the cluster is slow too."""
 ANSWERS_PER_S_MIN = 600
-"""Fewer answers take about a tenth of a core, so they are not what keeps a generator busy: other programs are, or the
-starts of users. It then adds a user in each tick, since a slow cluster would otherwise get less than the rate.
+"""Below this many answers per second, a busy load generator still adds one user in each tick.
+
+So few answers take about a tenth of a core, so the generator must be busy because of other programs or the starting of
+users. Without the added users, a slow cluster would get less than the requested rate.
 """
 DIAL_GAP_S_MIN = 0.005
 DIAL_GAP_S_MAX = 0.5
-"""The bounds of the time between two added users that dial. The lower one lets the cost of the last handshake show."""
+"""The minimum and maximum time between adding two users that must make TLS handshakes.
+
+The minimum is long enough for the CPU cost of the previous handshake to become measurable.
+"""
 STALLED_SHARE = 0.25
-"""The share of a stall that may go to handshakes. It is low, because many users dial again, at the new leader."""
+"""The fraction of its time that the load generator may spend on TLS handshakes while the cluster is stalled.
+
+It is low because many users then have to connect again, to the new leader.
+"""
 
 
 class Growth:
-    """The allowance of one process. ``awake_s`` returns how long that process has run or waited for a core so far."""
+    """Limits how fast one load generator process adds users.
+
+    ``awake_s`` returns the total time for which that process has run or waited for a core.
+    """
 
     def __init__(self, awake_s: Callable[[], float], now_s: float) -> None:
         self._awake_s = awake_s
@@ -38,14 +52,14 @@ class Growth:
         self._answers = 0
         self._has_few_answers = False
         self._answered_s = now_s
-        """When a user last came back from a request. If none has for a period, the cluster stalls."""
+        """When a user's request last ended. If none has ended for PERIOD_S, the cluster counts as stalled."""
 
     def note_answer(self, now_s: float) -> None:
         self._answers += 1
         self._answered_s = now_s
 
     def follow(self, now_s: float) -> None:
-        """Begin the next period if it is due."""
+        """If PERIOD_S has passed, determine whether the load generator was busy in that period, and begin the next."""
         if (period_s := now_s - self._period_from_s) >= PERIOD_S:
             awake_s = self._awake_s()
             self._is_busy = awake_s - self._awake_before_s > BUSY_SHARE * period_s
@@ -68,12 +82,12 @@ class Growth:
 
 
 class DiallingGrowth(Growth):
-    """The allowance for users that make TLS handshakes within their requests, as those of dkv's Python client do.
+    """Limits how fast users are added if they make TLS handshakes within their requests, as dkv's Python client does.
 
-    One handshake costs as much as tens of requests. If each request that is due in a stall got a new user, a generator
-    would begin more handshakes than it can finish, and measure their queue as the stall. So it adds one user at a time,
-    and only if it has had time to spare since the last one. Other due requests wait for a user that is connected, and
-    their latencies include that wait.
+    One handshake costs as much as tens of requests. If each request that is due in a stall got a new user, the load
+    generator would begin more handshakes than it can finish, and would measure their queue as the stall. So it adds one
+    user at a time, and only if it has had idle time since it added the last one. Other due requests wait for a user
+    that is connected, and their latencies include that wait.
     """
 
     def __init__(self, awake_s: Callable[[], float], now_s: float) -> None:

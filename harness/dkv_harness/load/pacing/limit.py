@@ -34,7 +34,7 @@ from dkv_harness.results.record import Limit, SearchStep
 
 FIRST_PER_S = 500
 USUAL_FAILURES = "failures<0.1%"
-"""What a step must meet with the requests whose failures no term counts."""
+"""The default requirement on failures in each step. It applies to the requests that no ``failures`` term covers."""
 USUAL_REQUIREMENT = f"p99<100ms,{USUAL_FAILURES}"
 GAP = LIMIT_GAP
 FAILED_MAX = 5
@@ -42,11 +42,15 @@ FAILED_MAX = 5
 rate down to a sixteenth.
 """
 ENDED_SHARE_MIN = 0.95
-"""A step holds only if this share of the offered requests ends, in success or failure. Failures are judged apart."""
+"""A step passes only if at least this share of the offered requests ends, in success or in failure.
+
+The share of failures is checked separately.
+"""
 PARTS = 5
 PEAK_SHARE_MIN = 0.9
-"""A miss is beyond doubt if the successes stayed below this share of the rate in each of a step's PARTS. Latency cannot
-tell that, since near the limit the backlog of a short pause lasts for seconds.
+"""A failed step is not repeated if its throughput stayed below this share of the rate in each of its PARTS.
+
+Latency cannot show that a failure was clear, since near the limit the backlog from a short pause lasts for seconds.
 """
 KEPT_UP_SHARE_MIN = 0.7
 """A cluster that answers less than this share of the lowest rate is overloaded, whatever latency is required."""
@@ -60,9 +64,12 @@ class Step(NamedTuple):
     window: Window
     missed: tuple[str, ...]
     is_doubtful: bool = False
-    """Whether it missed narrowly or briefly, as by a hiccup. Then only a second miss at this rate counts."""
+    """Whether the step failed only narrowly or briefly, as after a short pause.
+
+    Such a step is repeated, and only a second failure at this rate counts.
+    """
     unmet: tuple[Finding, ...] = ()
-    """The findings among ``missed``."""
+    """The findings for the requirement terms that this step missed. ``missed`` may list further reasons as text."""
 
     @property
     def record(self) -> SearchStep:
@@ -100,7 +107,7 @@ def pause_s(windows: Sequence[Window], timeout_s: float) -> float:
 
 
 def counted_steps(steps: Sequence[Step]) -> list[Step]:
-    """Return the last step at each rate. A step that was repeated does not count."""
+    """Return the last step at each rate, so that a repetition replaces the step that it repeats."""
     return [*{step.rate_per_s: step for step in steps}.values()]
 
 
@@ -120,7 +127,7 @@ def lowest_missed(steps: Sequence[Step]) -> Step | None:
 
 
 def usual_latency_s(steps: Sequence[Step]) -> float:
-    """Return the mean latency of the quickest step that held, or 0."""
+    """Return the lowest mean latency among the steps that met the requirement, or 0 if none did."""
     return min((step.window.latencies.mean_ms() or 0 for step in steps if not step.missed), default=0) / 1e3
 
 
@@ -203,7 +210,7 @@ def _slow_findings(step: Step) -> list[Finding]:
 
 
 def _why_impossible(lowest: Step, steps: Sequence[Step], diagnosis: Diagnosis) -> str:
-    """Return why a required latency is out of reach at any rate, or "" if a lower rate or more CPU may meet it."""
+    """Return why a required latency cannot be reached at any rate, or "" if a lower rate or more CPU might reach it."""
     terms = [finding.term for finding in _slow_findings(lowest)]
     has_backlog = lowest.window.rate_per_s < KEPT_UP_SHARE_MIN * lowest.rate_per_s
     if best(steps) or not terms or has_backlog:
@@ -215,7 +222,10 @@ def _why_impossible(lowest: Step, steps: Sequence[Step], diagnosis: Diagnosis) -
 
 
 def _at_their_fastest(lowest: Step, steps: Sequence[Step]) -> Latencies:
-    """Return a step's requests as if each were as fast as the fastest of its name. A busy machine hardly moves that."""
+    """Return a step's latencies as if each request were as fast as the fastest request with the same name.
+
+    A busy machine hardly changes that minimum latency.
+    """
     ideal = Latencies()
     for route in lowest.window.latencies.routes():
         least_ms = [step.window.latencies.percentile_ms(0, [route]) for step in steps]
@@ -227,7 +237,10 @@ def _at_their_fastest(lowest: Step, steps: Sequence[Step]) -> Latencies:
 
 
 def _fitting(terms: Sequence[Term], lowest: Step) -> str:
-    """Return the requirement, quoted for a shell, with each missed latency raised to about twice what was measured."""
+    """Return a requirement that the cluster could meet, quoted for a shell, as a suggestion to the user.
+
+    Each latency limit that was missed is raised to about twice the measured value.
+    """
     texts = {term: term.text for term in terms}
     for term, value, _ in _slow_findings(lowest):
         measured_ms = (value or 0) * (term.limit_ms or 0) / term.limit

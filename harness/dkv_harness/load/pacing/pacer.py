@@ -46,14 +46,17 @@ HANDSHAKES_EVERY_S = 0.02
 this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
 """
 HANDSHAKES_PAUSE_S_MAX = 0.2
-"""The longest pause after one user's handshakes. The pause is three times as long as the process was awake during them,
-so that a slow machine keeps time for its requests. Waiting for a distant node costs no pause.
+"""The maximum pause after one user's TLS handshakes, before the next user may make its own.
+
+The pause is three times as long as the process ran or waited for a core during the handshakes, so that a slow machine
+has time left for its requests. Time spent waiting for a distant node does not lengthen the pause.
 """
 HANDSHAKING_USERS_MAX = 32
 """The most users that connect at once. Hundreds would wait for each other's handshakes until they time out."""
 FIRST_REQUEST_S = 0.5
-"""How long after its ``on_start`` an added user is expected to ask for its first request. One that uses only a client
-of its own never does, and must not hold up the warm-up.
+"""How long after its ``on_start`` an added user is expected to ask the pacer for its first request.
+
+A user that sends only through a client of its own never asks, and must not delay the warm-up.
 """
 
 
@@ -85,10 +88,14 @@ class Pacer:
         self._starting: dict[Any, str] = {}
         """Maps the greenlet of each added user that has not yet called ``wait_until_due`` to its class name."""
         self._expected_by_s: dict[Any, float] = {}
-        """Until when each of those is expected to call it, once its ``on_start`` has returned."""
+        """For each user in ``_starting`` whose ``on_start`` has returned: its deadline for calling
+        ``wait_until_due``.
+        """
         self._paced_classes: set[str] = set()
-        """The classes of which a user has called it. Any other class gets only one added user, since its users may send
-        at their own pace, and more of them would change the load.
+        """The user classes of which at least one user has called ``wait_until_due``.
+
+        Any other class gets only one added user. Its users may send at their own pace, so more of them would change the
+        load.
         """
         self._provided: Mapping[str, float] = {}
         self._connecting = 0
@@ -123,7 +130,10 @@ class Pacer:
         return max(expected, self._connecting)
 
     def provide(self, users: Mapping[str, float]) -> None:
-        """Add users until there are so many of each class, or the same part of each number if they are too many."""
+        """Start users until each class has the number that ``users`` gives for it.
+
+        If the total exceeds USERS_MAX, all numbers are scaled down by the same factor.
+        """
         self._provided = users
         running = self._added_by_class + Counter(runner_of(self._environment).user_classes_count)
         part = USERS_MAX / max(USERS_MAX, sum(users.values()))
@@ -216,7 +226,10 @@ class Pacer:
         self.set_rate(0, {})
 
     def stop(self) -> None:
-        """Stop the added users, and Locust's users that wait to send, which ``--stop-timeout`` would wait for."""
+        """Stop the users that the pacer has added, and those of Locust's users that are waiting for their turn to send.
+
+        With ``--stop-timeout``, Locust would otherwise wait for the latter.
+        """
         self._is_stopped = True
         self.end_rate()
         for greenlet in self._added:

@@ -20,9 +20,9 @@ from dkv_harness.load.patches import runners
 from dkv_harness.load.patches.runners import runner_of
 
 SHARE_S = 0.02
-"""How often the rate is offered again, which divides it among the processes that can send at that moment."""
+"""How often the rate is redistributed among the Locust processes that can send at that moment."""
 READY_S = 60.0
-"""How long the first user may take to be ready. A thousand users' TLS handshakes take half as long."""
+"""The timeout for the first user to become ready. The TLS handshakes of a thousand users take half as long."""
 MIX_S = 0.25
 """How often the users of each class are counted. Counting is slow, since it visits every user."""
 
@@ -69,7 +69,10 @@ class Rates:
         self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
 
     def mix(self, now_s: float) -> dict[str, float]:
-        """Return the users of each ``KvUser`` class, in fractions. They decide its share of the requests."""
+        """Return the number of users of each ``KvUser`` class, which may be fractional.
+
+        These numbers determine each class's share of the requests.
+        """
         if now_s - self._counted_s >= MIX_S:
             runner = runner_of(self._environment)
             counts = runner.target_user_classes_count

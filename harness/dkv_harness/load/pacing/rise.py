@@ -1,6 +1,7 @@
-"""Tells the first rise of a test's users, which is all that ``--reset-stats`` leaves out. Pure.
+"""Detects the initial ramp-up of a test's users, the only period that ``--reset-stats`` should discard. Pure.
 
-Locust resets whenever the number of users has changed, so a ramp's fall would drop all that was measured at its top.
+Locust resets its statistics whenever the number of users has changed, so a ramp-down would discard all that was
+measured at the peak.
 """
 
 from __future__ import annotations
@@ -11,11 +12,17 @@ from collections.abc import Sequence
 from dkv_harness.load.pacing.stages import Stage
 
 HOLD_S = 2.5
-"""A level that is held for this long ends the rise, unless its stages are known. Locust asks a shape each second."""
+"""The initial ramp-up counts as over once the number of users has stayed the same for this long.
+
+This rule is used only if the ramp's stages are unknown. Locust polls a load shape once per second.
+"""
 
 
 class Rise:
-    """The rise ends at its top, or with the first fall. ``stages`` are those of ``--dkv-ramp``, if it was given."""
+    """Tracks the initial ramp-up of users, which ends at the first peak or when the number of users first falls.
+
+    ``stages`` are those of ``--dkv-ramp``, if it was given.
+    """
 
     def __init__(self, stages: Sequence[Stage] = ()) -> None:
         self._users = 0
@@ -23,14 +30,17 @@ class Rise:
         self._top = _first_top(stages) if stages else math.inf
 
     def continues_to(self, users: int) -> bool:
-        """Note that so many users run now, and return whether that is a step of the rise."""
+        """Record that ``users`` users are running now, and return whether that is a step of the initial ramp-up."""
         is_step = not self._is_over and users > self._users
         self._is_over |= users < self._users or users >= self._top
         self._users = users
         return is_step
 
     def held(self, users: int) -> None:
-        """Note that this number of users was not changed for HOLD_S. A slow ramp may do that within its rise."""
+        """Record that the number of users has stayed at ``users`` for HOLD_S, which ends the initial ramp-up.
+
+        It has no effect if the ramp's stages are known, because a slow ramp may stay at one level while it still rises.
+        """
         self._is_over |= users == self._users and math.isinf(self._top)
 
 

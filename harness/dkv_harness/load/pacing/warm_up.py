@@ -20,7 +20,10 @@ from dkv_harness.load.pacing.rates import Rates
 
 PROBE_S = 0.1
 PROBE_PER_S_MAX = 100
-"""The probe sends ten requests at most: enough to have reads and writes, and too few to queue."""
+"""The maximum rate of the probe that measures the latency before a test.
+
+The probe then sends at most ten requests: enough to include reads and writes, and too few to form a queue.
+"""
 PROBE_ANSWER_S_MAX = 2.0
 """How long the probe waits for its answers. A cluster that does not serve should not hold up the test."""
 START_S_MAX = 30.0
@@ -29,7 +32,7 @@ POLL_S = 0.05
 
 
 class Paced(Protocol):
-    """What a warm-up and a search need of the run."""
+    """The interface that ``WarmUp`` and ``Search`` need from the ``Run`` whose load they control."""
 
     options: Namespace
     ledger: Ledger
@@ -51,7 +54,10 @@ class WarmUp:
         self._rates = rates
 
     def probe_latency_s(self, rate_per_s: float) -> float:
-        """Have the users send a few requests, and return their mean latency; 0 if the rate is too low to need that."""
+        """Have the users send a few requests, and return their mean latency.
+
+        Return 0 without sending anything if ``rate_per_s`` is so low that no probe is needed.
+        """
         probe_per_s = min(rate_per_s, PROBE_PER_S_MAX)
         requests = probe_per_s * PROBE_S
         if requests < 1:
@@ -65,11 +71,16 @@ class WarmUp:
         return max((wait.age_s for wait in ledger.open), default=0.0)
 
     def start_users(self, rate_per_s: float, latency_s: float) -> None:
-        """Start and connect as many users as this rate needs until the cluster has a backlog."""
+        """Start and connect enough users to keep this rate up to the latency at which the cluster counts as
+        backlogged.
+        """
         self._start(rate_per_s * backlog_s(latency_s))
 
     def drain(self, timeout_s: float) -> None:
-        """Pause the load, and wait for its answers. Younger requests are from users that keep no rate."""
+        """Pause the load, and wait up to ``timeout_s`` for the answers to the requests that are in flight.
+
+        Requests that begin after the pause are not awaited. They come from users that the pacer does not control.
+        """
         ledger = self._run.ledger
         self._run.offer(0, {})
         self._wait_while(lambda waited_s: any(wait.age_s > waited_s - POLL_S for wait in ledger.open), timeout_s)
@@ -80,7 +91,9 @@ class WarmUp:
         self._wait_while(lambda _: any(each.starting for each in self._run.ledger.users.values()), START_S_MAX)
 
     def _wait_while(self, is_busy: Callable[[float], bool], timeout_s: float) -> None:
-        """``is_busy`` gets the time that has passed."""
+        """Poll until ``is_busy`` returns false or ``timeout_s`` has passed. ``is_busy`` gets the seconds
+        waited so far.
+        """
         began_s = time.monotonic()
         while (waited_s := time.monotonic() - began_s) < timeout_s:
             self._run.ledger.users.clear()  # Only live processes report again. A dead worker's requests never end.

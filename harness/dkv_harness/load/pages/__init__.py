@@ -1,1 +1,1 @@
-"""What a test shows and keeps: its section of Locust's page, its chart, and its directory."""
+"""The output of a load test: dkv's section in Locust's web UI, the chart, and the directory of saved results."""

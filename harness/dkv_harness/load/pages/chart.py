@@ -39,18 +39,27 @@ GAP = 44
 """The height of a plot, and of the space for its title, in pixels."""
 LOW_PANEL = 48
 LOW_GAP = 26
-"""The same in the main chart, which shares the first screen with Locust's statistics."""
+"""The height of a plot, and of the space for its title, in the main chart, in pixels.
+
+They are small because that chart shares the first screen with Locust's statistics.
+"""
 TEXT = 14
-"""The least distance between two labels of a y axis."""
+"""The minimum distance between two labels of a y axis, in pixels."""
 TITLE_RISE = 9
 """How far a title is above its plot."""
 NODE_COLOURS = (BLUE, BROWN, GREEN, PURPLE, "var(--ink)", "#cc79a7")
-"""The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
+"""The colours of the nodes with the highest resource usage.
+
+All other nodes are drawn in the colour FAINT, and are named only in tooltips.
+"""
 LATENCY = "Latency of successes"
-"""This plot and the next have a logarithmic axis: an election takes a thousand times as long as a read."""
+"""The title of the latency plot.
+
+That plot and the BY_NAME plot have a logarithmic axis, because an election takes a thousand times as long as a read.
+"""
 BY_NAME = "Longest latency by name"
 NAMES_PANEL = 64
-"""The height of that plot, whose lines may lie several powers of ten apart."""
+"""The height of the BY_NAME plot in pixels. Its lines may lie several powers of ten apart."""
 NODE_PANELS = {
     "Waiting for a core, % of the time": (Quantity.CORE_WAIT, 100),
     "Throttled, % of the time, summed over cores": (Quantity.THROTTLED, 100),
@@ -59,7 +68,7 @@ NODE_PANELS = {
     "Peer round trip, ms": (Quantity.ROUND_TRIP, 1e3),
     "Event-loop lag, ms": (Quantity.LOOP_LAG, 1e3),
 }
-"""The title of each plot with a line for each node, its quantity, and the factor to its unit."""
+"""The plots that have one line for each node: maps each title to the quantity and the factor to the plot's unit."""
 
 Line = tuple[str, str, Mapping[int, float | None]]
 """A name, a colour and a value for each second. None leaves a gap."""
@@ -126,7 +135,10 @@ def usage_svg(timeline: Timeline) -> str:
 
 
 def resources_svg(timeline: Timeline) -> str:
-    """Draw what the nodes, Locust and other programs used and waited for. What was never seen has no plot."""
+    """Draw the resource usage and waiting times of the nodes, Locust and other programs.
+
+    A quantity that was never measured gets no plot.
+    """
     axis = _axis(timeline)
     resources = timeline.resources
     steps = axis.steps
@@ -162,7 +174,10 @@ def _axis(timeline: Timeline, named: Sequence[lanes.Lane] = ()) -> Axis:
 
 
 def _shades(axis: Axis, timeline: Timeline, top: int, bottom: int) -> str:
-    """Shade the times with a fault. The group has the opacity, so that overlapping faults are no darker than one."""
+    """Shade the periods in which the cluster had a fault.
+
+    The opacity is set on the SVG group, so that overlapping faults are no darker than a single fault.
+    """
     faults = [span for span in timeline.spans if span.condition.is_fault]
     return f'<g opacity=".08">{"".join(bar(axis, span, top, bottom - top, RED) for span in faults)}</g>'
 

@@ -14,9 +14,11 @@ RIGHT = 1120
 SMALL = 11
 """The font size in lanes and marks."""
 CHARACTER = 7
-"""A generous mean width of a SMALL character, in pixels. Only the browser knows the true one."""
+"""An upper estimate of a character's mean width at font size SMALL, in pixels. Only the browser knows the
+real width.
+"""
 BAR_MIN = 4
-"""The least width of a bar, so that one can see it and point at it."""
+"""The minimum width of a bar in pixels, so that it is visible and the mouse can hover over it."""
 STEPS_MAX = 600
 """The most steps in a line of the chart. In a longer test, each step covers several seconds."""
 GREEN = "var(--good)"

@@ -1,4 +1,4 @@
-"""Divides a test's conditions into lanes, one for each node and one for the cluster, and draws them. Pure."""
+"""Draws the states and faults of a test as lanes (chart rows): one for each node and one for the cluster. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ NODES_MAX = 9
 NAME_MAX = 21
 """The longest name of a lane: that of an IPv4 address with its port."""
 LABEL_MIN = 5
-"""A bar that has room for fewer characters gets no label."""
+"""The minimum number of characters that must fit into a bar for the bar to get a label."""
 CLUSTER = "cluster"
 """The lane of the conditions that belong to no single node, such as a cut link or the lack of a leader."""
 LEGEND = (("leads", GREEN), ("down, or a link fault", RED), ("impaired", PURPLE), ("joins or leaves", GREY))
@@ -45,7 +45,7 @@ Extent = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """A span in a lane. ``label`` leaves out what the lane's name says."""
+    """A bar in a lane, for one period in which a condition held. ``label`` omits the node name if the lane shows it."""
 
     span: Span
     label: str
@@ -62,15 +62,18 @@ class Lane:
 
     @property
     def short_name(self) -> str:
-        """The name, or its start and its end, since addresses may differ in either."""
+        """The lane's name. A long name is shortened in the middle, since addresses may differ at the start or
+        the end.
+        """
         half = NAME_MAX // 2
         return self.name if len(self.name) <= NAME_MAX else f"{self.name[:half]}…{self.name[-half:]}"
 
 
 def of_timeline(timeline: Timeline, nodes_max: int | None = NODES_MAX) -> list[Lane]:
-    """Return the lanes of the nodes in the order of their names, and then that of the cluster if it has any bars.
+    """Return the nodes' lanes, sorted by name, followed by the cluster's lane if that has any bars.
 
-    Beyond ``nodes_max``, those nodes share a lane that have left, and then those that have been unchanged for longest.
+    If there are more than ``nodes_max`` nodes, some share one lane: first the nodes that have left the cluster, then
+    those whose state has been unchanged for longest.
     """
     memberships = defaultdict[str, list[Membership]](list)
     for membership in timeline.memberships:
@@ -104,7 +107,7 @@ def of_timeline(timeline: Timeline, nodes_max: int | None = NODES_MAX) -> list[L
 
 
 def _subject(condition: Condition) -> tuple[str, str]:
-    """Return the node that a condition may be about, and what it says of that node."""
+    """Split a condition into the name of the node that it may refer to and the rest of its description."""
     if condition.node:
         return condition.node, str(condition.state)
     found = _SUBJECT.fullmatch(condition.label)
@@ -112,7 +115,10 @@ def _subject(condition: Condition) -> tuple[str, str]:
 
 
 def _bars(spans: Iterable[Span], nodes: Collection[str], *, is_own: bool = False) -> list[Bar]:
-    """Return the bars with a leader's at the bottom, and otherwise the shorter over the longer, so that all show."""
+    """Return the bars in drawing order, such that all stay visible.
+
+    Bars that mark the leader come first, at the bottom. Of the others, shorter bars are drawn over longer ones.
+    """
     ordered = sorted(spans, key=lambda span: (span.condition.state != LEADS, span.from_s - span.to_s))
     bars = []
     for span in ordered:

@@ -18,11 +18,11 @@ HEIGHT = 22
 BOX = 15
 """The height of a mark."""
 LISTED_MAX = 3
-"""The most numbers that a mark lists, if they are not consecutive."""
+"""The maximum number of event numbers that a mark's label lists, if the numbers are not consecutive."""
 TOLD_MAX = 12
-"""The most events that a mark's tooltip names."""
+"""The maximum number of events that a mark's tooltip names."""
 LATEST_MAX = 48
-"""The most characters of the latest event's title."""
+"""The maximum length of the latest event's title in the chart, in characters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,10 @@ def _mark(axis: Axis, events: Sequence[Event]) -> Mark:
 
 
 def label_of(numbers: Sequence[int]) -> str:
-    """Return ``3``, ``3-7`` or ``3,9``, or else how many numbers there are."""
+    """Return the label for a mark with these event numbers, such as ``3``, ``3-7`` or ``3,9``.
+
+    If there are too many to list, the label gives their count.
+    """
     first = min(numbers)
     last = max(numbers)
     if len(numbers) > 2 and last - first + 1 == len(numbers):

@@ -39,13 +39,19 @@ GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
 )
-"""The options that name a file or a module, or start nodes. They have no field, but Locust takes any that is posted."""
+"""The options that a visitor of the web UI must not set, because they name a file or a module, or start nodes.
+
+The form has no fields for them, but Locust accepts any option that is posted.
+"""
 START = "locust.swarm"
 USER_SETTINGS = "locust.update_user"
 GUARDED_VIEWS = (START, USER_SETTINGS)
-"""The views of Locust's page whose input dkv checks first."""
+"""The endpoints of Locust's web UI whose input dkv validates before Locust handles it."""
 START_S = 0.2
-"""How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
+"""How long the response to the web UI's Start button waits to see whether dkv refuses the test.
+
+A refusal that comes later is shown only in dkv's section of the page.
+"""
 
 
 def style(*more: str) -> str:
@@ -125,7 +131,10 @@ def latest_event(rows: Sequence[Cost]) -> str:
 
 
 def cause_line(result: Result) -> str:
-    """Render the cause for Locust's pages, where its details are below Locust's statistics."""
+    """Render one line with the diagnosed cause of the test's latency, for Locust's pages.
+
+    It links to the details, which are below Locust's statistics.
+    """
     if not profile_text.terminal_lines(result):
         return ""
     text = escape(profile_text.cause(result))
@@ -146,7 +155,9 @@ def paragraphs(texts: Iterable[str]) -> str:
 
 
 def requests_section(result: Result) -> str:
-    """Render the latency of each name, of reads and of writes, and the test's cause."""
+    """Render the latencies for each request name and for all reads and writes, and the diagnosed cause of the
+    latency.
+    """
     marks = {kind: record.mark(kind, [result]) for kind in Affects}
     totals = {wording.READS: result.reads, wording.WRITES: result.writes, "all": result.all}
     table = grid(record.latency_table([*result.names.items(), *totals.items()], marks))
@@ -207,7 +218,10 @@ def _scrolling(image: str) -> str:
 
 
 def _details(name: str, summary: str, markup: str) -> str:
-    """Put ``markup`` behind a click. By its ``name``, the page's script keeps it open."""
+    """Wrap ``markup`` in a collapsible ``<details>`` element.
+
+    ``name`` gives it an id, by which the page's script keeps it open when the page updates.
+    """
     return f'<details id="dkv-{name}"><summary>{summary}</summary>{markup}</details>'
 
 
@@ -216,7 +230,7 @@ def _sentences(lines: Iterable[str]) -> str:
 
 
 def _events(rows: Sequence[Cost], zero_s: float, result: Result | None) -> str:
-    """Render the table of events, and the remarks on this test's rows."""
+    """Render the table of events, followed by the notes that apply to this test's rows."""
     mark = record.mark(Affects.EVENTS, [result] if result else [])
     remarks = [_sentences(event_costs.remarks(rows)), record.MARK_LEGEND if mark else ""]
     by_name = stalls_by_name.grid(rows)
@@ -275,7 +289,7 @@ def _with_plain_keys(form: Any) -> Any:
 
 
 def _not_a_number(form: Mapping[str, str], given: Mapping[str, Any]) -> str:
-    """Return why Locust could not convert a field to the type of its flag, or ""."""
+    """Return an error message if a numeric field of the form cannot be converted to its flag's type, or else ""."""
     kinds = {name: type(value) for name, value in given.items()} | {"user_count": int, "spawn_rate": float}
     for name, text in form.items():
         if kinds.get(name) in (int, float) and name != "run_time":
@@ -287,9 +301,10 @@ def _not_a_number(form: Mapping[str, str], given: Mapping[str, Any]) -> str:
 
 
 def forbidden_setting(settings: Mapping[str, Any], users: Mapping[str, Any]) -> str:
-    """Return why a visitor may not post these settings of a user class, or "".
+    """Return why a visitor of the web UI may not post these settings of a user class, or "" if they are allowed.
 
-    Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token of dkv's users.
+    Locust sets any attribute that is posted. A visitor could set ``proxy_host``, and so receive the access token of
+    dkv's users.
     """
     from dkv_harness.load.pacing.choices import uses_cluster  # It imports Locust, which a kept page does not need.
 

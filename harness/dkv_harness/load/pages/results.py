@@ -63,11 +63,14 @@ LOGS = "logs"
 SETTINGS = "settings"
 """The key in the manifest that has the settings which the test ran with."""
 HISTORY = "recorded-clients"
-"""The folder with the recorded clients' history and its page, if that is not linearizable."""
+"""The folder in which the recorded clients' history and its HTML page are saved if the history is not linearizable."""
 MIX_NAMES_MAX = 8
-"""The most names in the line on the mix: as many as dkv's users have."""
+"""The maximum number of request names in the report's line on the request mix. dkv's users have this many names."""
 ROUNDS_MAX = 10
-"""The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
+"""The maximum number of equal periods into which a test is divided, each of which is saved as one sample.
+
+That is enough for a confidence interval, and each period is still long enough to have a p99.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,9 @@ class Outcome:
     timeline: Timeline
     figures: Sequence[str]
     listed: EventList | None = None
-    """The events of the verdict's table and their conditions; None if there were none."""
+    """The events in the test's table of events and the settings under which they ran, or None if there were
+    no events.
+    """
     log: RequestLog = field(default_factory=RequestLog)
     folded: Folded = field(default_factory=Folded)
     logs: Mapping[str, str] = field(default_factory=dict)
@@ -114,7 +119,7 @@ def load_of(options: Namespace, plan: Plan) -> dict[str, Any]:
 
 
 def definition_of(options: Namespace, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
-    """Describe what the test's workload means, where one cell could stand for several different loads.
+    """Describe the details of the workload that its ``Cell``, by which ``compare`` pairs tests, does not distinguish.
 
     ``compare`` refuses to judge two runs whose descriptions differ, so change the wording whenever a workload changes.
     ``rates`` lists the rates of a test that had more than one.
@@ -206,7 +211,10 @@ def _highest_rate(outcome: Outcome) -> Figure:
 
 
 def samples(outcome: Outcome) -> Iterator[Sample]:
-    """Yield one sample per stretch of the test. In a search, each step's rate is a separate cell."""
+    """Yield one sample for each of the equal periods into which ``stretches`` divides the test.
+
+    In a search for the limit, each step's rate is a separate ``Cell``.
+    """
     windows = {outcome.cell: outcome.verdict.window}
     if outcome.verdict.steps:
         windows = {
@@ -371,7 +379,10 @@ def abstract(outcome: Outcome) -> str:
 
 
 def _workload(outcome: Outcome) -> dict[str, str]:
-    """Describe the requests that were made. Only dkv's users have the values and keys of the flags."""
+    """Describe the requests that the test made, for its report.
+
+    The flags for value size and keys are included only for dkv's user classes, since other users ignore them.
+    """
     verdict = outcome.verdict
     counts = Counter({name: requests.succeeded + requests.failed for name, requests in verdict.result.names.items()})
     shares = [f"{count / counts.total():.0%} {name}" for name, count in counts.most_common(MIX_NAMES_MAX) if count]

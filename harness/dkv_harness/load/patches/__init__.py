@@ -1,4 +1,5 @@
-"""The only code that changes Locust, gevent or their HTTP clients, or that uses their private parts.
+"""The only code that patches Locust, gevent or their HTTP clients, or that uses their private attributes.
 
-Each patch says why no public hook serves. ``parts`` lists all that they need, and checks it at the start.
+Each patch explains why no public hook is sufficient. ``parts`` lists all attributes that the patches need, and checks
+at startup that they exist.
 """

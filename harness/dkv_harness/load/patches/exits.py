@@ -19,7 +19,10 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
 
 
 class Exits:
-    """Calls ``breaking_off`` with each exit that skips Locust's shutdown, so that it can report or change the code."""
+    """Intercepts each ``SystemExit`` that would skip Locust's shutdown, and passes it to ``breaking_off``.
+
+    That function can then report the exit, or change the exit code.
+    """
 
     def __init__(self, environment: Environment, breaking_off: Callable[[SystemExit], None]) -> None:
         self._environment = environment
@@ -27,7 +30,10 @@ class Exits:
         self._has_shut_down = False
 
     def install(self) -> None:
-        """Wrap gevent's hub and Locust's last two events. Call it once, and only under Locust's own command."""
+        """Wrap gevent's hub and Locust's ``quitting`` and ``quit`` events.
+
+        Call it once, and only if the process was started by the ``locust`` command.
+        """
         hub = get_hub()
         hooks: Any = self._environment.events  # Their methods are replaced.
         hub.handle_system_error = partial(self._on_system_error, hub.handle_system_error)
@@ -42,7 +48,10 @@ class Exits:
             handle(kind, error, *more)
 
     def _fire_quit(self, hook: Any, fire: Callable[..., None], exit_code: int) -> None:
-        """Call dkv's listeners last, and exit with a failure that they have found in the others."""
+        """Fire Locust's ``quit`` event with dkv's listeners last.
+
+        If dkv's listeners find that an earlier listener has failed, exit with the failing code that they have set.
+        """
         hook._handlers.sort(key=lambda handler: package_of(handler) == "dkv_harness")
         self._fire(hook, fire, exit_code=exit_code)
         self._has_shut_down = True

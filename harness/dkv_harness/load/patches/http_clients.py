@@ -1,4 +1,7 @@
-"""Notes and paces the beginning of each request of Locust's HTTP clients. Locust has an event only for its end."""
+"""Patches Locust's HTTP clients to record and pace the start of each request.
+
+Locust itself has an event only for the end of a request.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Adds dkv's listeners to Locust's events, each at its place. Locust itself can only append a listener.
+"""Adds dkv's listeners to Locust's events at chosen positions. Locust itself can only append a listener.
 
-A locustfile's listener may take long, send requests, or raise an exception that skips the rest, so the order matters.
-Every listener is ``guarded``. Locust fires ``quitting`` in reverse, so there the first listener is called last.
+The order matters, because a locustfile's listener may take long, send requests, or raise an exception that skips the
+remaining listeners. Each of dkv's listeners is wrapped by ``RAISED.guarded``. Locust fires ``quitting`` in reverse
+order, so there the first listener is called last.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Lists the parts of other libraries that this package patches or reads, and checks that each is there.
+"""Lists the attributes of other libraries that this package patches or reads, and checks that each exists.
 
-Python lets a patch replace an attribute that nobody reads any more. A test would then miss errors, and pass.
+Python lets a patch set an attribute that a newer version of the library no longer reads. A test would then miss errors,
+and pass.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import locust
 
 LOWEST = "2.42.4"
 NEWEST = "2.49.0"
-"""The ends of the range of Locust's versions that was tried."""
+"""The oldest and the newest version of Locust with which dkv was tested."""
 PARTS = {
     "locust.log": ("unhandled_greenlet_exception",),
     "locust:User": ("start", "run", "on_start"),
@@ -62,7 +63,9 @@ def _has(owner: Any, name: str) -> bool:
 
 
 def exit_without(parts: Iterable[str]) -> None:
-    """End the process with the exit code 1, if there are any such missing parts."""
+    """Exit the process with code 1 if ``parts``, the names of missing attributes of Locust or its libraries,
+    has any.
+    """
     if names := ", ".join(parts):
         sys.exit(
             f"dkv: with Locust {locust.__version__} there is no {names}, so a test cannot be judged and none was run. "

@@ -21,7 +21,7 @@ from dkv_harness.runtime.masking import masked
 USER = "user"
 LISTENER = "listener"
 OWN = "dkv"
-"""The source of a defect in dkv's own listeners and greenlets."""
+"""The source name under which exceptions from dkv's own listeners and greenlets are recorded."""
 DEFECT = "a defect in dkv's own code broke the test, so its results may be wrong; please report the log's traceback"
 NO_ERRORS = (
     getattr(control, "StopTest", control.StopUser),  # The lowest Locust lacks it.
@@ -30,16 +30,18 @@ NO_ERRORS = (
 )
 """Locust's own ways to stop or reschedule a user."""
 TEXT_CHARACTERS_MAX = 200
-"""An exception's message may hold a whole answer. The log has all of it."""
+"""The maximum length of a recorded exception message, which may contain a whole response. The log has the full text."""
 
 
 class Raised:
-    """The first exception of each source that no verdict has yet. Later ones add nothing."""
+    """Collects the exceptions that no test verdict has included yet. Only the first from each source is kept."""
 
     def __init__(self) -> None:
         self._first: dict[str, str] = {}
         self.has_taken_flag = False
-        """Whether ``take`` has ever cleared the flag by which Locust would exit with 2."""
+        """Whether ``take`` has ever cleared ``unhandled_greenlet_exception``, the flag that makes Locust exit with code
+        2.
+        """
         self.has_defect = False
         """Whether ``guarded`` has ever caught an exception. The process then never exits with 0."""
 
@@ -48,7 +50,10 @@ class Raised:
         self._first = taken | self._first
 
     def take(self) -> dict[str, str]:
-        """Remove the exceptions, and return their texts by source. Locust keeps no text of an event's listener."""
+        """Remove the recorded exceptions, and return their messages by source.
+
+        The message is "" for an exception in an event listener, because Locust sets only a flag for those.
+        """
         if locust.log.unhandled_greenlet_exception:
             locust.log.unhandled_greenlet_exception = False
             self.has_taken_flag = True
@@ -58,15 +63,17 @@ class Raised:
 
     @property
     def is_flagged(self) -> bool:
-        """Whether Locust would exit with 2, for an exception that no verdict has."""
+        """Whether Locust would exit with code 2 because of an unhandled exception that no test verdict has included."""
         return bool(locust.log.unhandled_greenlet_exception)
 
     def restore_flag(self) -> None:
-        """Let Locust's own exit code reflect the exceptions that were taken."""
+        """Restore Locust's flag for unhandled exceptions if ``take`` has cleared it, so that Locust's exit code shows
+        them.
+        """
         locust.log.unhandled_greenlet_exception = self.has_taken_flag
 
     def note(self, source: str, error: BaseException) -> None:
-        """Note an exception. One that passes through several sources belongs to the first."""
+        """Record an exception. If it propagates through several sources, it is attributed to the first of them."""
         if not isinstance(error, NO_ERRORS):
             text = f"{type(error).__name__}: {error}".removesuffix(": ")
             self.add({vars(error).setdefault("dkv_source", source): masked(text)[:TEXT_CHARACTERS_MAX]})
@@ -110,11 +117,11 @@ class Raised:
 
 
 RAISED = Raised()
-"""One for the process, as Locust's classes are."""
+"""The single instance for this process. It is global because the Locust classes that report to it are global."""
 
 
 class OwnGreenlets(Group):  # type: ignore[misc]
-    """A group of dkv's own greenlets, none of which can die unnoticed."""
+    """A gevent group for dkv's own greenlets. An exception in any of them is logged and recorded in RAISED."""
 
     def spawn(self, function: Callable[..., Any], *arguments: Any) -> Any:
         return super().spawn(RAISED.guarded(function), *arguments)

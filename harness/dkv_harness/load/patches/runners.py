@@ -1,4 +1,4 @@
-"""What dkv needs of Locust's runners and their statistics, beyond their events."""
+"""Patches and accessors for Locust's runners and statistics, for the needs that Locust's events do not cover."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
 
 Method = Callable[..., Any]
 TICK_S = 1.0
-"""How often Locust asks a shape."""
+"""How often Locust calls the ``tick`` method of a load shape."""
 POLL_S = 0.01
-"""How often a shape that is held looks whether its test has begun, and a worker that exits looks for a message."""
+"""The polling interval of a load shape that waits for its test to begin, and of a worker that waits for a message at
+exit.
+"""
 
 
 def runner_of(environment: Environment) -> Runner:
@@ -29,7 +31,11 @@ def runner_of(environment: Environment) -> Runner:
 
 
 def install(before_connecting: Callable[[Any], None]) -> None:
-    """Wrap Locust's methods. Call it once. ``before_connecting`` gets each worker, which connects before any event."""
+    """Wrap the methods of Locust's runners. Call it once.
+
+    ``before_connecting`` is called with each worker's runner before it connects to the master. No Locust event fires
+    that early.
+    """
 
     def connect(inner: Method, runner: Any) -> None:
         before_connecting(runner)
@@ -48,7 +54,10 @@ def _register(inner: Method, runner: Any, msg_type: str, listener: Method, *more
 
 
 def _write_until_closed(inner: Method, writer: Any) -> None:
-    """Locust closes the files of ``--csv`` at its exit, but does not stop their writer. No event has the writer."""
+    """Run Locust's ``--csv`` writer, and ignore its error when it writes to a file that is already closed.
+
+    Locust closes the files at exit, but does not stop the writer, and no Locust event gives access to the writer.
+    """
     try:
         inner(writer)
     except ValueError:
@@ -57,9 +66,10 @@ def _write_until_closed(inner: Method, writer: Any) -> None:
 
 
 def follow_statistics(stats: Any, on_failure: Callable[[], None], on_reset: Callable[[], None]) -> None:
-    """Hear of each failure and reset, which a locustfile can cause without any event.
+    """Call ``on_failure`` for each failure in Locust's statistics, and ``on_reset`` for each reset of them.
 
-    ``num_failures`` would not do, since a worker clears it with each report.
+    A locustfile can cause both without firing any event. Reading ``num_failures`` would not work, since a worker clears
+    it with each report.
     """
 
     def log_error(inner: Method, *arguments: Any, **options: Any) -> None:
@@ -75,14 +85,15 @@ def follow_statistics(stats: Any, on_failure: Callable[[], None], on_reset: Call
 
 
 def leave_out(stats: Any, seconds: float) -> None:
-    """Take dkv's preparation out of the time by which Locust divides its own rates."""
+    """Subtract the ``seconds`` of dkv's preparation from the duration from which Locust computes its request rates."""
     stats.total.start_time += seconds
 
 
 def chosen_classes(environment: Environment) -> Sequence[Any]:
-    """Return the user classes that a shape or a script has chosen to start.
+    """Return the user classes that a load shape or a script has chosen to start.
 
-    A ``dispatcher_class`` would not do, since a script's dispatcher is there before dkv hears of the test.
+    This reads a private attribute. A custom ``dispatcher_class`` would not work, since a script creates its dispatcher
+    before dkv learns of the test.
     """
     dispatcher = runner_of(environment)._users_dispatcher
     chosen: Sequence[Any] = getattr(dispatcher, "_user_classes", environment.user_classes)
@@ -90,12 +101,15 @@ def chosen_classes(environment: Environment) -> Sequence[Any]:
 
 
 def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> None:
-    """Have a master quit by ``quit_by``, which gets Locust's method. No event comes while it hears its workers."""
+    """Replace a master's ``quit`` method with ``quit_by``, which receives the original method.
+
+    A patch is needed because Locust fires no event on quitting while the master still receives its workers' messages.
+    """
     wrap(runner, "quit", quit_by)
 
 
 def delay_timer(web_ui: Any, wait: Callable[[], None]) -> None:
-    """Have the page's timer for the run time call ``wait`` before it stops the test. No event comes before that."""
+    """Make the web UI's run-time timer call ``wait`` before it stops the test. Locust has no event for that moment."""
 
     def stop(inner: Method) -> None:
         wait()
@@ -116,7 +130,11 @@ def is_hearing_workers(runner: Any) -> bool:
 
 
 def next_message(runner: Any, timeout_s: float) -> Any:
-    """Return a worker's next message, or None. For an exit handler: Locust no longer listens, and no user may run."""
+    """Return the next message that this worker receives from its master, or None after ``timeout_s``.
+
+    It is meant for an exit handler, when Locust no longer receives messages. It does not yield, so that no user's
+    greenlet runs.
+    """
     socket = runner.client.socket
     sleep_without_yielding = monkey.get_original("time", "sleep")
     for _ in range(round(timeout_s / POLL_S)):
@@ -127,7 +145,10 @@ def next_message(runner: Any, timeout_s: float) -> Any:
 
 
 def is_stopped_by_locustfile() -> bool:
-    """Within ``test_stopping``: whether the locustfile has called the runner, and not a signal, a timer or the page."""
+    """Whether the locustfile has stopped the test by calling the runner, and not a signal, a timer or the web UI.
+
+    Call it only from a ``test_stopping`` listener.
+    """
     outermost = ""
     is_in_runner = False
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
@@ -141,9 +162,10 @@ def is_stopped_by_locustfile() -> bool:
 
 
 def hold_shape_at_start(runner: Any) -> None:
-    """Let a shape of the only process wait for the ``test_start`` listeners and count from then, as a master's does.
+    """Make the load shape of a single-process run wait for the ``test_start`` listeners, and start its clock then.
 
-    Otherwise each new level kills the greenlet that prepares the test, and the preparation begins again.
+    A master's shape already behaves that way. Without this patch, each change in the number of users kills the greenlet
+    that prepares the test, and the preparation begins again.
     """
     start = runner.start
 

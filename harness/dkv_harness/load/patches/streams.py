@@ -1,10 +1,12 @@
-"""Keeps a streamed answer (``stream=True``) open in ``CALLS`` while its user waits for more of it.
+"""Counts a streamed response (``stream=True``) as an open request in ``CALLS`` while its user waits for more data.
 
-Locust's clients return such an answer when its headers have come. From then on it is open only within a read, so one
-that nobody reads is not open. Its age counts from the last bytes that arrived, however many the read asks for.
+Locust's clients return such a response when its headers have arrived. From then on it is open only during a read, so a
+response that is never read is not open. Its age counts from the last bytes that arrived, however many bytes the read
+asks for.
 
-The object that reads from the socket gets a subclass for this. Wrapping its methods in place would make it a cycle of
-references, and an answer that is dropped unread would then hold its connection until the next garbage collection.
+To track reads, the class of the object that reads from the socket is replaced with a subclass. Wrapping the object's
+methods would create a reference cycle, and a response that is dropped unread would then hold its connection until the
+next garbage collection.
 """
 
 from __future__ import annotations
@@ -40,7 +42,11 @@ def _socket_file(response: Any) -> socket.SocketIO | None:
 
 @cache
 def _followed(reader_class: Any) -> type:
-    """Return a subclass that notes its waits. ``SocketIO`` returns with any bytes; the other calls ``feed``."""
+    """Return a subclass of ``reader_class`` that records how long each read waits for data.
+
+    A read of ``SocketIO`` returns as soon as any bytes arrive. The response class of ``FastHttpSession`` calls ``feed``
+    when bytes arrive, so that method is wrapped too.
+    """
     if issubclass(reader_class, socket.SocketIO):
         methods = {"readinto": _waiting(reader_class.readinto)}
     else:

@@ -60,7 +60,9 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
     from locust.env import Environment
 
 WRITERS = "writers"
-"""Stands for a master among the processes of its ledger. Only the writers of fleets send from there."""
+"""The process name that a master uses for itself in its ledger. The only requests it sends are those of fleet
+writers.
+"""
 
 
 class Phase(Enum):
@@ -91,7 +93,7 @@ class CoordinatingRun(Run):
         self._keeper = Keeper(self)
         self._preload = Preload(self.options, self.say)
         self._faults: list[Fault] = []
-        """Those that were active before the test."""
+        """The faults that were already active in the cluster before the test."""
         self._unprinted: list[screen.Line] = []
         self._concluded: list[str] = []
         """The conclusion that was printed for the last test."""
@@ -102,7 +104,10 @@ class CoordinatingRun(Run):
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
         self._phase = Phase.IDLE
         self._is_dismissing = False
-        """Whether a master quits during a test. Its workers then end after it, and the verdict must wait for them."""
+        """Whether the master is quitting during a test.
+
+        Its workers then finish later than the master's test does, and the verdict must wait for them.
+        """
         self._failures_judged = 0
 
     def listen(self, hooks: Any) -> None:
@@ -165,7 +170,9 @@ class CoordinatingRun(Run):
         return all(map(choices.is_packaged, self.environment.user_classes))
 
     def _check_users(self) -> None:
-        """Raise ValueError for a fleet with a wrong attribute, and for a term on a request that no user makes."""
+        """Raise ValueError if a fleet class has an invalid attribute, or a requirement names a request that no user
+        sends.
+        """
         plan = self.plan
         for user in self._fleet_classes:
             shape_of(user, "", plan.changes_per_s)
@@ -174,7 +181,10 @@ class CoordinatingRun(Run):
             check_names(plan.terms, names + (fleet_rows.NAMES if plan.has_fleet else ()))
 
     def prepare(self, *, may_start: bool = True, may_get_host: bool = False) -> None:
-        """``may_get_host`` says that listeners of the locustfile have yet to run, which may name an application."""
+        """Read and validate the flags, find or start the cluster, and preload the keys.
+
+        ``may_get_host`` says that the locustfile's listeners have not run yet, and may still set an application's host.
+        """
         options = self.options
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users, has_fleet=bool(self._fleet_classes)))
         plan = self.plan
@@ -196,7 +206,11 @@ class CoordinatingRun(Run):
             self._preload.prepare(self.cluster, self.environment, plan)
 
     def _note_faults(self) -> None:
-        """A test is prepared twice, and names each fault once. That is before its preload, which a fault can slow."""
+        """Print a warning for each fault that is active in the cluster and was not reported before.
+
+        ``prepare`` runs twice for a test, but each fault is reported only once. That happens before the preload, which
+        a fault can slow down.
+        """
         known = self._faults
         self._faults = self.cluster.active_faults()
         for warning in fault_warnings(fault for fault in self._faults if fault not in known):
@@ -305,7 +319,7 @@ class CoordinatingRun(Run):
         self._warnings += _logged(sentences)
 
     def _supervise(self) -> None:
-        """Count the users, and follow the page's edits."""
+        """Until killed, count the running users, and apply the changes that are made in the web UI's Edit form."""
         while True:
             since_s = CLOCK.now_s()
             sleep(polling.POLL_S)
@@ -316,7 +330,10 @@ class CoordinatingRun(Run):
         return int(runner_of(self.environment).user_count + self._added_before + self.window.counts["added"])
 
     def spawned(self, user_count: int, **_: Any) -> None:
-        """Note that all users of a level run. With ``--reset-stats``, reset the statistics if the load still rises."""
+        """Record that Locust has finished spawning ``user_count`` users.
+
+        With ``--reset-stats``, reset the statistics if the number of users is still in its initial ramp-up.
+        """
         self._observer.note_spawned(user_count)
         wanted = runner_of(self.environment).target_user_count
         have_events_begun = self.plan.events and self._course.all_spawned.is_set()
@@ -373,7 +390,10 @@ class CoordinatingRun(Run):
             web_ui.stop()
 
     def _close(self, **_: Any) -> None:
-        """Locust's timer has also run while users connected, so measure on until ``--run-time`` was measured."""
+        """End the measured interval. If the time is up, first keep measuring until a whole ``--run-time`` was measured.
+
+        That is needed because Locust's timer also counts the time in which the users were connecting.
+        """
         timer = self._timer
         is_time_up = self.is_running and timer.is_over(timer.elapsed_s)
         if is_time_up and not (self._course.is_over or runners.is_stopped_by_locustfile()):
@@ -434,7 +454,9 @@ class CoordinatingRun(Run):
             error.code = unjudged if self.verdict is None else self.verdict.exit_code
 
     def _after_verdict(self) -> Iterator[Reason]:
-        """Yield what has gone wrong since a test of the page was judged, such as in a ``quitting`` listener."""
+        """Yield the failures since a test in the web UI got its verdict, such as an exception in a ``quitting``
+        listener.
+        """
         assert self.verdict is not None, "no test was judged"
         yield from (reason for reason in self._exceptions() if reason.cause not in self.verdict.causes)
         is_excused = self.plan.terms or not self.verdict.code_on_error or self.environment.process_exit_code == 0
@@ -606,7 +628,9 @@ class MasterRun(CoordinatingRun):
             self.tasks.spawn(self._keep_contenders)
 
     def _keep_contenders(self) -> None:
-        """Name the worker whose instances contend for the locks, and another whenever that one is gone."""
+        """Until killed, choose the worker whose fleet instances compete for the locks, and replace it when it
+        is gone.
+        """
         while True:
             worker = self._workers.steady(self._fleet_orders.contending)
             if worker != self._fleet_orders.contending:
@@ -638,7 +662,10 @@ class MasterRun(CoordinatingRun):
         self._workers.provide(users)
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
-        """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
+        """Add a worker's report to the master's counts.
+
+        The report has no ledger if the worker has no ``Run`` yet, or if its locustfile does not import dkv.
+        """
         RAISED.add(data.get(EXCEPTIONS, {}))
         if LEDGER in data:
             if data[LEDGER]["is_running"] and self._awaits_load:  # Until now the workers' own listeners ran.

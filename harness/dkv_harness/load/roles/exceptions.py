@@ -12,7 +12,10 @@ from dkv_harness.runtime.masking import masked
 
 
 def take_reasons(runner: Any) -> Iterator[Reason]:
-    """Yield what was raised in any process, and forget it. Locust would also fail the page's later tests for it."""
+    """Yield a failure reason for the exceptions raised in any Locust process, and then clear those exceptions.
+
+    If they were not cleared, they would also fail later tests that are started from the web UI.
+    """
     raised = RAISED.take()
     of_tasks = list(runner.exceptions.values())
     if of_tasks:

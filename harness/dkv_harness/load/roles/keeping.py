@@ -33,7 +33,10 @@ LOG_LINES = 1_000
 
 
 class Keeper:
-    """Saves the tests of one ``Run``. Without ``--dkv-out`` it saves only a search, and a history with a violation."""
+    """Saves the results of the tests of one ``Run``.
+
+    Without ``--dkv-out``, it saves only the result of ``--dkv-find-limit``, and a history that is not linearizable.
+    """
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -58,7 +61,7 @@ class Keeper:
         return bool(self._out or self._run.plan.finds_limit or (events.judged and events.judged.events))
 
     def begin(self) -> None:
-        """Begin the manifest of a test. The cluster is asked in the background."""
+        """Start the manifest of a test. The cluster's details are queried in the background."""
         versions = {"locust": f"Locust {locust.__version__}"}
         self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
         self._run.tasks.spawn(self._note_cluster)

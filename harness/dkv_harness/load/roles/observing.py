@@ -32,7 +32,10 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
 
 
 class Observer:
-    """The load of one test. ``spawned_users`` is the highest level that Locust has finished starting, or 0."""
+    """Records the load that one test requested, and the load that it really generated.
+
+    ``spawned_users`` is the highest number of users that Locust has finished starting, or 0.
+    """
 
     def __init__(self, environment: Environment, options: Namespace, timer: RunTimer) -> None:
         self._environment = environment
@@ -102,7 +105,10 @@ class Observer:
         self._completed_users = max(self._completed_users, self._target_users)
 
     def note_stop(self, plan: flags.Plan, course: Course, *, has_error: bool) -> None:
-        """Note how the test ends. Call it within ``test_stopping``. The page may have edited what was asked."""
+        """Record how the test ends. Call it from a ``test_stopping`` listener.
+
+        It also reads the requested load again, because that may have been edited in the web UI.
+        """
         self.count_users()
         edited = asked_of(self._environment, self._options, plan)
         self._ask(
@@ -130,7 +136,10 @@ class Observer:
         return Ending.SHAPE if elapsed_s and self._is_shape_over(plan) else Ending.STOPPED
 
     def _is_shape_over(self, plan: flags.Plan) -> bool:
-        """A shape may keep state, so it gets an extra ``tick`` only if the verdict depends on the answer."""
+        """Whether the test's load shape has reached its end.
+
+        A shape may keep state, so its ``tick`` is called an extra time only if the verdict depends on the answer.
+        """
         shape = self._environment.shape_class
         if shape is None:
             return False
@@ -156,7 +165,7 @@ class Observer:
 
 
 def asked_of(environment: Environment, options: Namespace, plan: flags.Plan) -> Asked:
-    """Return what a test asks for at its start."""
+    """Return the load that the flags request at the start of a test, such as its users, rate and run time."""
     shape = environment.shape_class
     shape_name = "" if shape is None else type(shape).__name__
     ours = filter(choices.is_ours, environment.user_classes)
@@ -178,7 +187,10 @@ def asked_of(environment: Environment, options: Namespace, plan: flags.Plan) -> 
 
 
 def _ignored_by_shape(environment: Environment, options: Namespace) -> Iterator[str]:
-    """Locust's default for ``-u`` is 1, and its page proposes a number, so neither shows that the user gave one."""
+    """Yield ``-u`` if that flag was given although the test's load shape ignores it.
+
+    The value 1 is Locust's default, and the web UI proposes a number by itself, so neither counts as given.
+    """
     shape = environment.shape_class
     has_users = environment.web_ui is None and (getattr(options, "num_users", None) or 0) > 1
     if shape is not None and has_users and not shape.use_common_options:

@@ -70,7 +70,10 @@ class Run(ABC):
         self._clear()
 
     def _choose_system(self) -> None:
-        """Make ``cluster`` one of ``--dkv-system``. A worker learns that flag only when its master starts a test."""
+        """Set ``cluster`` to match the system that ``--dkv-system`` names.
+
+        A worker learns the value of that flag only when its master starts a test.
+        """
         if self._system == self.options.dkv_system:
             return
         self._system = self.options.dkv_system
@@ -84,9 +87,10 @@ class Run(ABC):
             self.cluster = self.foreign = Foreign(self.environment, self.options)
 
     def listen(self, hooks: Any) -> None:
-        """Register with Locust's hooks.
+        """Register this run's listeners with Locust's events.
 
-        What a locustfile's listeners do at the start and the end is a part of the test, but not of its measured time.
+        Requests that a locustfile's listeners send at the start and the end belong to the test, but not to its measured
+        interval.
         """
         listeners.add_first(hooks.test_start, self.starting)
         listeners.add_last(hooks.test_start, RAISED.guarded(self.begin, then=lambda: self._refuse(DEFECT)))
@@ -167,7 +171,7 @@ class Run(ABC):
 
     @abstractmethod
     def provide(self, users: Mapping[str, float]) -> None:
-        """Have this process, or its workers together, start users until there are so many of each class."""
+        """Start users, in this process or across its workers, until each class has the number that ``users`` gives."""
 
     def _adopt(self, plan: flags.Plan) -> None:
         self.plan = plan
@@ -189,7 +193,9 @@ class Run(ABC):
 
     @abstractmethod
     def _orders(self) -> Orders:
-        """Return the latest orders for the test's fleets."""
+        """Return the current ``Orders`` for the test's ``FleetUser`` fleets, as decided by the process that leads the
+        test.
+        """
 
     def _refuse(self, error: str) -> None:
         """Report why a test cannot start, in the log and among Locust's failures."""
@@ -230,7 +236,7 @@ class Run(ABC):
             self.ledger.cut()
 
     def collect(self) -> None:
-        """Bring the ledger up to now."""
+        """Update the ledger with the measurements up to the present moment."""
         self.ledger.advance(CLOCK.now_s())
         if not (self.ledger.is_preparing or self.ledger.is_stopping):
             self.ledger.slept_s = max(self.ledger.slept_s, asleep_s() - self._asleep_before_s)
@@ -260,4 +266,6 @@ class Run(ABC):
 
     @abstractmethod
     def breaking_off(self, error: SystemExit) -> None:
-        """Make sure that no test passes because ``error`` is about to end this process."""
+        """Handle a ``SystemExit`` that is about to end this process early, so that the unfinished test does
+        not pass.
+        """

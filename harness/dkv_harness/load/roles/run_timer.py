@@ -13,14 +13,14 @@ from gevent import sleep
 from dkv_harness.load.verdict.differences import EARLY_S
 
 POLL_S = 0.05
-"""How often a delayed timer checks the time. While the test is prepared, its end is not known."""
+"""How often ``wait_until_over`` checks the time. It must poll because the end is unknown while the test is prepared."""
 
 
 class RunTimer:
-    """Measures a test's time as the timer of ``--run-time`` does.
+    """Measures a test's elapsed time in the same way as Locust's timer for ``--run-time``.
 
-    Without the page, dkv prepares a test before that timer starts. A test that the page starts is prepared later, so
-    its timer is delayed by that time.
+    Without the web UI, dkv prepares a test before that timer starts. With the web UI, the preparation comes after the
+    timer starts, so the timer is delayed by the preparation time.
     """
 
     def __init__(self, options: Namespace) -> None:

@@ -44,16 +44,24 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
 
 ANSWERS_POLL_S = 0.01
 NOTICE_S = 1.0
-"""A longer wait for the last answers is announced, since it would look like a hang."""
+"""If the wait for the last answers takes longer than this, a message is printed so that it does not look like
+a hang.
+"""
 TIMEOUT_SLACK_S = 0.5
-"""How long after its timeout a request may take to report that."""
+"""The extra time that a request gets after its timeout, to report that it has timed out."""
 TIMER_S = 0.1
 TIMERS_PER_READING = 7
-"""The CPU counters are read more often than the chart asks for them, which is once per second."""
+"""The CPU counters are read after this many timers of TIMER_S each.
+
+That is more often than the chart needs them, which is once per second.
+"""
 PARENT_S = 1.0
 """How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
 DISMISSAL_S = 3.0
-"""How long such a worker waits after Ctrl-C to hear that its master quits. ``--html`` is written before that."""
+"""How long a worker of ``--processes`` waits after Ctrl-C for its master's message that it is quitting.
+
+The master writes the ``--html`` report before it sends that message.
+"""
 
 
 class SendingRun(Run):
@@ -120,7 +128,10 @@ class SendingRun(Run):
             self.pacer.provide(users)
 
     def pool_for(self, headers: Mapping[str, str], timeout_s: float) -> Pool:
-        """Return a user's connections. They are shared only at a rate, where a user stands for no client of its own."""
+        """Return the connection pool for a user.
+
+        Users share a pool only in a test at a fixed rate, because there a user does not represent a separate client.
+        """
         pool = Pool(self.access.tls, headers, timeout_s)
         return self._pools.setdefault((*headers.items(), timeout_s), pool) if self.pacer else pool
 
@@ -130,7 +141,10 @@ class SendingRun(Run):
         self._note_users()
 
     def _watch_loop(self) -> None:
-        """Count how late this process's timers are. A task that blocks delays all users, and may use no CPU."""
+        """Until killed, measure how late this process's timers fire, and read the CPU counters.
+
+        Late timers reveal a blocking task, which delays all users and may use no CPU.
+        """
         while True:
             for _ in range(TIMERS_PER_READING):
                 due_s = time.monotonic() + TIMER_S
@@ -150,7 +164,10 @@ class SendingRun(Run):
         return getattr(self.environment.runner, "client_id", "")
 
     def _note_users(self) -> None:
-        """Note what the users wait for. Once Locust stops them, only their open requests can still change."""
+        """Record in the ledger what this process's users are waiting for.
+
+        Once Locust is stopping the users, only their open requests are updated.
+        """
         users = self.ledger.users.get(self._process, Users())
         if not self.ledger.is_stopping:
             have_stopped = not self.pacer and not runner_of(self.environment).user_count
@@ -234,7 +251,10 @@ class WorkerRun(SendingRun):
         listeners.add(hooks.quitting, self._quitting)
 
     def _quitting(self, **_: Any) -> None:
-        """Keep the master waiting for the locustfile's listeners. Locust has ended its own heartbeat by now."""
+        """Restart the worker's heartbeat, so that the master waits while the locustfile's ``quitting`` listeners run.
+
+        Locust has already stopped its own heartbeat at this point.
+        """
         self._master.report_ending(is_over=False)
         spawn(cast(WorkerRunner, self.environment.runner).heartbeat)
 
@@ -284,7 +304,10 @@ class WorkerRun(SendingRun):
         self._master.report_ending(is_over=True)
 
     def breaking_off(self, error: SystemExit) -> None:
-        """Tell the master, which would otherwise just give this worker's users to the others."""
+        """Report to the master that a ``SystemExit`` is ending this worker.
+
+        Otherwise the master would just give this worker's users to the other workers.
+        """
         RAISED.note(LISTENER, error)
         self._master.report_ending(is_over=True)
 
@@ -307,7 +330,10 @@ class WorkerRun(SendingRun):
 
 
 def _interrupt_main_greenlet() -> None:
-    """Begin Locust's shutdown. Any other greenlet would die of the exception, with a traceback."""
+    """Start Locust's shutdown by raising ``KeyboardInterrupt`` in the main greenlet.
+
+    Raised in any other greenlet, it would only kill that greenlet and print a traceback.
+    """
     main = get_hub().parent
     if getcurrent() is main:
         raise KeyboardInterrupt

@@ -48,7 +48,10 @@ def _bottleneck(run: Run, verdict: Verdict, observed: Observed) -> str:
 
 
 def of_first_crash(run: Run, crashes: Sequence[Crash]) -> Iterator[Line]:
-    """Yield the end of the crashed node's log, since a temporary cluster's logs are about to be deleted."""
+    """Yield the last lines of the log of the first node that crashed.
+
+    They are printed because the logs of a temporary cluster are about to be deleted.
+    """
     for crash in crashes[:1]:
         yield Line(Rank.ALWAYS, f"the log of {crash.node} ends with:")
         for line in run.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end):

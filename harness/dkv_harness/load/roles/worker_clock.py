@@ -1,7 +1,7 @@
-"""Sets a worker's ``CLOCK`` to its master's, so that its requests are counted in the right event.
+"""Synchronises a worker's ``CLOCK`` with its master's, so that its requests are counted in the right event.
 
-A worker's wall clock is not used. The master sends its time before a test, which is late by the message's delay. The
-worker then corrects that by round trips, as NTP does, and repeats them in case its clock drifts.
+A worker's wall clock is not used. The master sends its time before a test, and that value is off by the message's
+delay. The worker then corrects it by measuring round trips, as NTP does, and repeats that in case its clock drifts.
 """
 
 from __future__ import annotations
@@ -18,9 +18,15 @@ from dkv_harness.runtime.shared_clock import CLOCK
 FIRST_TIME = "dkv_first_time"
 """The master's message before a test. It has the master's time and the origin of its clock."""
 TIME = "dkv_time"
-"""A worker's question, which has its monotonic time, and the answer, which adds the master's time."""
+"""The message type of a worker's request for the time, and of the master's reply.
+
+The request has the worker's monotonic time, and the reply adds the master's time.
+"""
 DELAY_S_MAX = 1.0
-"""A worker keeps the master's own origin if that implies at most this delay. Processes of one machine share it."""
+"""A worker adopts its master's clock origin unchanged if the message's delay would then be at most this long.
+
+Processes on one machine share the same origin, which is the offset of ``CLOCK`` from the monotonic clock.
+"""
 ROUND_TRIPS = 8
 """The round trips of one measurement. Only the shortest counts, since a busy process delays some of them."""
 ANSWER_S = 3.0
@@ -38,13 +44,19 @@ class RoundTrip(NamedTuple):
 
 
 def first_origin_s(master_origin_s: float, master_s: float, received_s: float) -> float:
-    """Return the origin for a worker that received the time ``master_s`` at its monotonic time ``received_s``."""
+    """Return a worker's initial clock origin, which is the offset of ``CLOCK`` from its monotonic clock.
+
+    The worker received the master's time ``master_s`` at its own monotonic time ``received_s``.
+    """
     delay_s = master_origin_s + received_s - master_s
     return master_origin_s if 0 <= delay_s <= DELAY_S_MAX else master_s - received_s
 
 
 def corrected_origin_s(origin_s: float, trips: Iterable[RoundTrip]) -> float:
-    """Return the origin that the shortest round trip gives. ``origin_s`` is kept if that trip does not rule it out."""
+    """Return a worker's clock origin, corrected by the shortest of the round trips to its master.
+
+    ``origin_s`` is returned unchanged if it is consistent with that round trip.
+    """
     shortest = min(trips, key=lambda trip: trip.received_s - trip.sent_s, default=None)
     if shortest is None:
         return origin_s
@@ -68,7 +80,7 @@ def send_first_time(runner: Any, worker: str | None) -> None:
 
 
 def hear_first_time(runner: Any) -> None:
-    """Have a worker set its clock whenever its master sends the time."""
+    """Register a listener that sets a worker's clock whenever its master sends the time before a test."""
 
     def adopt(msg: Any, **_: Any) -> None:
         master_origin_s, master_s = msg.data
@@ -78,7 +90,7 @@ def hear_first_time(runner: Any) -> None:
 
 
 class RoundTrips:
-    """A worker's side of the round trips."""
+    """Keeps a worker's clock synchronised with its master's, by timing round trips to the master."""
 
     def __init__(self, runner: Any) -> None:
         self._runner = runner

@@ -32,19 +32,31 @@ REPORT = "dkv_report"
 RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
 QUITTING = "dkv_quitting"
-"""Says that Locust's own ``quit`` will follow, after the master's ``test_stop`` listeners."""
+"""The message by which the master announces that it is quitting.
+
+Locust's own ``quit`` message follows after the master's ``test_stop`` listeners have run.
+"""
 ACK = "dkv_ack"
-"""Has the number of a report that the master has received. Infinity says that the master will read no more."""
+"""The message by which the master acknowledges a worker's report. It carries the report's number.
+
+The number infinity means that the master will read no more reports.
+"""
 LEDGER = "dkv_ledger"
 """The field of a report that has the worker's measurements."""
 EXCEPTIONS = "dkv_exceptions"
-"""The field of a report that has what was raised in the worker."""
+"""The field of a worker's report that holds the exceptions raised in that worker."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 ENDING_S_MAX = 30.0
-"""How long a master waits for its workers' ``on_stop`` and listeners, besides ``--stop-timeout`` and answers."""
+"""The maximum time for which a master waits for its workers' ``on_stop`` methods and listeners.
+
+It comes in addition to ``--stop-timeout`` and to the wait for the last answers.
+"""
 ACK_S_MAX = 10.0
-"""How long a worker's exit waits for a slow master. In that time a link of 1 Mbit/s carries over a megabyte."""
+"""The maximum time for which an exiting worker waits for the master to acknowledge its last report.
+
+In that time even a link of 1 Mbit/s carries over a megabyte.
+"""
 QUIT_S = 5.0
 """How long a forked worker may take to end after its master, besides ``--stop-timeout``. It needs a tenth of that."""
 POLL_S = 0.01
@@ -57,7 +69,10 @@ users then go to the others. Locust by itself would mark it as missing only afte
 
 
 class Briefing(NamedTuple):
-    """What a worker must know of a test besides its flags. The defaults serve under a master without a ``Run``."""
+    """The information about a test that a master sends to its workers, in addition to the flags.
+
+    The defaults apply if the master has no ``Run``, and so sends no briefing.
+    """
 
     cluster: Any = None
     listed: str | None = None
@@ -72,16 +87,20 @@ _briefings = WeakKeyDictionary[Any, Briefing]()
 
 
 def hear_briefings(runner: Any) -> None:
-    """Have a worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
+    """Register a worker's listeners that store the ``Briefing`` and the time that its master sends.
+
+    A worker that joins a running test gets its briefing before Locust fires ``init``.
+    """
     if BRIEFING not in runner.custom_messages:
         runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
         worker_clock.hear_first_time(runner)
 
 
 class Workers:
-    """The master's side of the messages.
+    """The master's side of dkv's messages to and from the workers.
 
-    ``receive`` is called with each of these reports, which come in addition to Locust's own every three seconds.
+    ``receive`` is called with each of dkv's frequent worker reports. They come in addition to the reports that Locust
+    itself sends every three seconds.
     """
 
     def __init__(self, runner: Any, receive: Callable[..., None]) -> None:
@@ -99,9 +118,12 @@ class Workers:
         self._quits_under_way = 0
         self._dismissed: set[str] = set()
         self._ending: set[str] = set()
-        """The workers that have begun to stop or to quit, and have yet to report how that went."""
+        """The workers that have begun to stop or to quit, and have not yet reported that they are done."""
         self.lost_users_s = 0.0
-        """The load lost to silent workers, in seconds of full load: each one's silent time × its share of users."""
+        """The load that was lost because workers stopped reporting, in seconds of the full load.
+
+        It is the sum over those workers of the time without reports, multiplied by the worker's share of the users.
+        """
         runner.register_message(REPORT, self._on_report)
         worker_clock.serve(runner)
 
@@ -166,7 +188,9 @@ class Workers:
                 worker.heartbeat = -1
 
     def steady(self, current: str | None) -> str:
-        """Return ``current`` while that worker has users, and otherwise one that has; "" if there is none."""
+        """Return the worker ``current`` if it still has users, otherwise another worker that has users, or "" if none
+        has.
+        """
         working = [worker for worker in self._active() if self._runner.clients[worker].user_count]
         return current if current and current in working else min(working, default="")
 
@@ -184,9 +208,11 @@ class Workers:
             gevent.sleep(POLL_S)
 
     def quit(self, quit_runner: Callable[[], None], await_s: float = 0) -> None:
-        """Let the workers await answers for ``await_s``, end and report, before Locust stops listening to them.
+        """Shut down the workers in an orderly way, and then call ``quit_runner``.
 
-        The listener of a message runs in the greenlet that hears the workers, so another must hear them while it waits.
+        The workers get ``await_s`` for their open requests, and send their last reports before Locust stops listening.
+        If this is called from a message listener, it blocks the greenlet that receives the workers' messages, so a
+        second receiving greenlet is started.
         """
         runner = self._runner
         if runners.is_hearing_workers(runner):
@@ -207,14 +233,18 @@ class Workers:
         self._tell_reporting(ACK, math.inf)
 
     def _tell_reporting(self, kind: str, data: object = None) -> None:
-        """Send to each worker that has reported, also if Locust has dropped it. The others may lack dkv's import."""
+        """Send a message to each worker that has ever sent dkv a report, even if Locust has since dropped that worker.
+
+        Other workers are skipped, because their locustfile may not import dkv.
+        """
         for worker in [*self._reported_s]:
             self._runner.send_message(kind, data, worker)
 
     def dismiss(self, stop_timeout_s: float) -> None:
         """Stop the test, tell the workers to quit, and wait until they have.
 
-        Locust itself listens for only half a second more, and would miss what fails or raises in a slower ending.
+        Locust itself listens for only another half second, and would miss the failures and exceptions of a slower
+        shutdown.
         """
         self._tell_reporting(QUITTING)
         self._runner.stop(send_stop_to_client=False)
@@ -225,9 +255,11 @@ class Workers:
             gevent.sleep(POLL_S)
 
     def unfinished(self) -> set[str]:
-        """Return the dismissed workers whose ending was not heard. One that was dead before has only lost its load.
+        """Return the workers that were told to quit, but have not reported that they have finished.
 
-        One that falls silent while it ends may just be busy, since a listener that computes holds up the heartbeat.
+        A worker that was already dead is not included, since it only counts as lost load. A worker that stops
+        responding during its shutdown is included: it may just be busy, since a CPU-bound listener delays its
+        heartbeat.
         """
         return self._dismissed & (self._alive() | self._ending.intersection(self._runner.clients))
 
@@ -270,7 +302,10 @@ def _runs(process: psutil.Process, command: list[str]) -> bool:
 
 
 def _tcp_states(pid: int, port: int) -> set[str]:
-    """Return the states of a process's sockets at or to a port. ZeroMQ tells neither where a peer is nor if it died."""
+    """Return the TCP states of those of a process's sockets whose local or remote port is ``port``.
+
+    This is needed because ZeroMQ reports neither where a peer is nor whether it has died.
+    """
     try:
         connections = psutil.Process(pid).net_connections("tcp")
     except (OSError, psutil.Error):
@@ -305,7 +340,10 @@ class Master:
         self._order: Mapping[str, Any] = {}
         self._is_ending = False
         self._last_number = 0
-        """The number of the last report of an ending. Only those reports are numbered and acknowledged."""
+        """The sequence number of the latest report that ``report_ending`` sent.
+
+        Only those reports are numbered, and acknowledged by the master.
+        """
         self._acknowledged = 0.0
         self.is_quitting = False
         runner.register_message(QUITTING, self._take_quitting)
@@ -321,7 +359,7 @@ class Master:
 
     @property
     def has_briefed(self) -> bool:
-        """Whether the master has sent a briefing. Otherwise it may lack dkv's import."""
+        """Whether the master has sent a ``Briefing``. If not, the master's locustfile may not import dkv."""
         return self._runner in _briefings
 
     def report(self, question: int | None = None, ready: str = "", number: int | None = None) -> None:
@@ -330,13 +368,19 @@ class Master:
         self._runner.send_message(REPORT, data)
 
     def report_ending(self, *, is_over: bool) -> None:
-        """Report before and after the locustfile's last steps, so that the master knows if it has missed them."""
+        """Report to the master that this worker's shutdown begins, or with ``is_over`` that it is complete.
+
+        From the two reports, the master can tell whether it has missed the results of the locustfile's last steps.
+        """
         self._is_ending = not is_over
         self._last_number += 1
         self.report(number=self._last_number)
 
     def time_heartbeat(self, **_: Any) -> None:
-        """Take over the timeout for the master's next heartbeat. Locust's would fire at a step of the wall clock."""
+        """Restart dkv's own timeout for the master's next heartbeat, and disable Locust's timeout.
+
+        Locust's timeout would fire wrongly when the wall clock jumps.
+        """
         self._runner.last_heartbeat_timestamp = None
         if self._heartbeat_timer is not None:
             self._heartbeat_timer.kill(block=False)
@@ -355,10 +399,10 @@ class Master:
         self._acknowledged = max(self._acknowledged, msg.data)
 
     def _wait_for_ack(self, worker_pid: int) -> None:
-        """Hold up the worker's exit until the master has the last report, or is gone.
+        """Delay the worker's exit until the master has acknowledged the last report, or is gone.
 
-        ZeroMQ sends from a thread of its own, for which neither Locust nor Python waits. A locustfile's fork inherits
-        this handler but not that thread.
+        ZeroMQ sends from a thread of its own, for which neither Locust nor Python waits. A process that a locustfile
+        forks inherits this exit handler but not that thread, so it does not wait.
         """
         if os.getpid() != worker_pid or not self.has_briefed:
             return
@@ -373,7 +417,10 @@ class Master:
                     self._take_ack(message)
 
     def _can_answer(self) -> bool:
-        """Whether the master is connected, and in another process: a script may run both in one."""
+        """Whether the master can still acknowledge a report: it is connected, and it runs in another process.
+
+        A script may run a master and a worker in the same process.
+        """
         states = _tcp_states(os.getpid(), self._runner.master_port)
         return psutil.CONN_ESTABLISHED in states and psutil.CONN_LISTEN not in states
 

@@ -1,4 +1,7 @@
-"""A Locust user that is one instance of a fleet of services. It is no ``KvUser``, since no pacer may add instances."""
+"""A Locust user that simulates one instance in a fleet of services.
+
+It does not derive from ``KvUser``, because the pacer must not add instances to keep a request rate.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,10 @@ from dkv_harness.load.run import run_of
 
 
 class InstanceUser(User):
-    """Keeps an ephemeral key, and watches the flags and its peers. The first few instances contend for a lock.
+    """A simulated service instance that keeps an ephemeral key alive, and watches the feature flags and its peers.
 
-    All that runs in the background, from ``on_start`` to ``on_stop``. So a subclass may add tasks of its own.
+    The first few instances also compete for a lock. All of this runs in the background, from ``on_start`` to
+    ``on_stop``, so a subclass may add tasks of its own.
     """
 
     abstract = True
@@ -33,7 +37,10 @@ class InstanceUser(User):
     death_period_s: float = 2
     """How often an extra instance registers and dies at once, so that its key has to expire."""
     overdue_s: float = 15
-    """A change that takes longer has failed. The default allows for an election, and for a watch to leave its node."""
+    """The timeout for a change to reach an instance. A change that takes longer counts as failed.
+
+    The default allows time for an election, and for a watch to move to another node.
+    """
 
     client: Client | None = None
     """The instance's own client, from ``on_start`` on. It is None if the system under test is not dkv."""

@@ -39,9 +39,12 @@ from dkv_harness.workloads import ycsb
 PAGE = 100
 """The number of keys that one scan reads."""
 SPARE_CONNECTIONS = 2
-"""A node of a balanced load gets this many times its share of the connections, since some nodes answer more slowly."""
+"""When the load is balanced over all nodes, each node gets this many times its even share of the connections.
+
+The surplus is needed because some nodes answer more slowly than others.
+"""
 HOLD_S = 0.1
-"""How often a user that must not send looks whether the test still awaits its last answers."""
+"""While a finished test waits for its last answers, users must not send. They check this often if the wait is over."""
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
 _INVITED = {invitations.HEADER.lower(): "1"}
@@ -62,9 +65,10 @@ class KvUser(FastHttpUser):
     """Whether ``--dkv-workload`` and ``--dkv-read-share`` replace this class's tasks."""
 
     def __init_subclass__(cls, **options: Any) -> None:
-        """Let a class of ``loadtests/`` stand for its namesake in ``dkv_users``, so that one test may have both files.
+        """Let a class in ``loadtests/`` pose as the class of the same name in ``dkv_users``, by taking its module name.
 
-        Locust refuses two classes of one name unless they claim the same file.
+        One test can then load both files. Locust refuses two classes with one name unless they appear to come from the
+        same file.
         """
         super().__init_subclass__(**options)
         packaged = sys.modules.get("dkv_harness.load.dkv_users")
@@ -129,7 +133,10 @@ class KvUser(FastHttpUser):
         return 0.0 if self.run_of.pacer else float(self.run_of.options.dkv_think_time)
 
     def take_turn(self) -> None:
-        """At a given rate, wait until the next operation is due. Optional: operations otherwise wait by themselves."""
+        """In a test at a fixed rate, wait until this user's next operation is due.
+
+        Calling it is optional, because each operation otherwise does this wait itself.
+        """
         if self.run_of.pacer and self._intended_s is None:
             self._intended_s = self._wait_until_due()
 
@@ -156,7 +163,11 @@ class KvUser(FastHttpUser):
             self._open_own_share()
 
     def _open_own_share(self) -> None:
-        """Open this user's share of the connections. All users may wait for the leader, but seldom for one follower."""
+        """Open this user's share of the pool's connections in advance.
+
+        The leader gets one connection per user, since all users may wait for it at once. A follower gets only a
+        fraction of that.
+        """
         nodes = self.run_of.nodes
         pool = self._connections or self._join_pool()
         for node in nodes.known:
@@ -169,17 +180,21 @@ class KvUser(FastHttpUser):
 
     @tag("get", "read")
     def get(self, key: str | None = None) -> None:
-        """Read ``key`` or a drawn one, at any node unless the level needs the leader."""
+        """Read ``key``, or a randomly chosen key. Any node may serve it, unless the consistency level needs
+        the leader.
+        """
         self._get(self._key() if key is None else key)
 
     @tag("set", "write")
     def set(self, key: str | None = None, value: str | None = None) -> None:
-        """Write ``key`` or a drawn one. Without a ``value`` it gets one of ``--dkv-value-size``."""
+        """Write ``key``, or a randomly chosen key. Without a ``value``, write a value of the size
+        ``--dkv-value-size``.
+        """
         self._set(self._key() if key is None else key, value)
 
     @tag("delete", "write")
     def delete(self, key: str | None = None) -> None:
-        """Delete ``key`` or a drawn one."""
+        """Delete ``key``, or a randomly chosen key."""
         self._do({"cmd": "delete", "key": self._key() if key is None else key}, at_leader=True)
 
     @tag("scan", "read")
@@ -371,7 +386,10 @@ class KvUser(FastHttpUser):
         return node, response
 
     def _learn_leader(self, node: str, hint: LeaderHint, key: str | None) -> str | None:
-        """Return the leader that ``node`` has redirected to, and remember it unless the load is balanced."""
+        """Return the address of the leader to which ``node`` has redirected a request.
+
+        The leader is remembered for later requests, unless the load is balanced.
+        """
         if self._is_balanced:
             with suppress(ValueError):
                 return parse_address(hint.rest)

@@ -1,4 +1,4 @@
-"""Warns of what a test could not show, or shows for another reason than the store. Pure."""
+"""Warns of a load test's blind spots: what it could not show, and results that the store did not cause. Pure."""
 
 from __future__ import annotations
 
@@ -12,15 +12,20 @@ from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.node_names import listed
 
 INSTANCES_MAX = 250
-"""The most instances of one process without a warning. They take a change one after the other, in about 0.1 ms each,
-so beyond this the last one waits several times as long for Locust as for the store.
+"""The maximum number of fleet instances in one Locust process that causes no warning.
+
+The instances process a change one after the other, in about 0.1 ms each. Beyond this number, the last instance waits
+several times as long for Locust as for the store.
 """
 SILENCE_S_MIN = 2.0
-"""A user that is silent for less is probably waiting for an ordinary answer."""
+"""The minimum time for which a user must have reported no request to cause a warning.
+
+For a shorter time, the user is probably just waiting for an ordinary answer.
+"""
 OUTLIVED_S_MIN = 3.0
 """A key that has outlived its TTL by less is probably about to expire."""
 WATCHERS_AGE_S_MAX = 3
-"""An older count of a node's watchers may be from before the previous event."""
+"""The maximum age of a node's watcher count that is still used. An older count may predate the previous event."""
 _HIDDEN_FAULTS = ("pause", "isolate")
 """The events that leave a node's connections open, so that its watchers must notice them by themselves."""
 
@@ -72,7 +77,9 @@ def of_left_out(windows: Sequence[EventWindow]) -> Iterator[Caveat]:
 
 
 def of_silent_users(ledger: Ledger) -> Iterator[Caveat]:
-    """Name the classes whose users were within a task at the end, and had reported nothing for long."""
+    """Warn of each user class whose users were within a task at the test's end, and had reported no request
+    for long.
+    """
     longest_s: dict[str, float] = {}
     for users in ledger.users.values():
         for name, silent_s in users.silent_classes:

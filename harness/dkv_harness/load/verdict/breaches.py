@@ -14,7 +14,10 @@ from dkv_harness.results.event_costs import EventWindow
 
 
 def reasons(breaches: Counter[Breach], terms: Sequence[Term], windows: Sequence[EventWindow]) -> Iterator[Reason]:
-    """Yield a reason for each name and code. A loss that a term counts is judged by that term alone."""
+    """Yield a failure reason for each combination of request name and code among the broken guarantees.
+
+    A lost key or lock is skipped if a requirement term covers it, because that term alone then decides.
+    """
     counts = Counter[tuple[str, str]]()
     first: dict[tuple[str, str], int] = {}
     for breach in sorted(breaches, key=lambda each: each.due_s):

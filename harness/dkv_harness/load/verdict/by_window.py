@@ -1,6 +1,7 @@
-"""Evaluates a requirement within each window of a test, to show where it misses. That is no verdict. Pure.
+"""Evaluates a requirement separately in each event window of a test, to show where it is missed. Pure.
 
-A term is judged by the window's row in the table of events if that has its result, and otherwise by the requests.
+These results do not affect the verdict. A term is evaluated from the window's row in the table of events if that row
+has the needed value, and otherwise from the individual requests.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ Histograms = Mapping[Route, Counter[int]]
 
 
 def results(terms: Sequence[Term], costs: Sequence[Cost], requests: Iterable[Alike]) -> list[EventResult]:
-    """Return the record of each row. The first is the quiet window."""
+    """Return an ``EventResult`` for each row of the table of events. The first is that of the quiet
+    (baseline) window.
+    """
     needs_requests = any(term.limit_ms and not _is_in_row(term) for term in terms)
     histograms = _histograms(costs, requests if needs_requests else ())
     stalls_ms = stalls_by_name.of_rows(costs)

@@ -23,7 +23,10 @@ LOST_S_MAX = 1.5
 of two workers dying and its users being moved to the other.
 """
 KEYS_SHARE_MIN = 0.9
-"""A store with a smaller share of the test's keys has clearly fewer. An earlier test's deletes take some of them."""
+"""The test warns if the store has less than this share of the keys that the test uses.
+
+The share is below 1 because the deletes of an earlier test remove some of the keys.
+"""
 RAMP = "--dkv-ramp"
 OF_KV_USERS = (
     *("--dkv-client", "--dkv-workload", "--dkv-read-share", "--dkv-keys", "--dkv-zipf", "--dkv-value-size"),
@@ -34,7 +37,7 @@ _OF_STORE = (Affects.LATENCY, Affects.LIMIT, Affects.EVENTS)
 
 
 class Subject(Enum):
-    """What differs."""
+    """The aspect in which the observed load differs from the requested load."""
 
     FLAG = auto()
     USERS = auto()
@@ -46,7 +49,10 @@ class Subject(Enum):
 
 
 class Difference(NamedTuple):
-    """One difference. ``short`` has both values for a headline, such as "6 of 500 users"."""
+    """One difference between the requested and the observed load.
+
+    ``short`` has both values for a headline, such as "6 of 500 users".
+    """
 
     subject: Subject
     text: str
@@ -56,7 +62,7 @@ class Difference(NamedTuple):
 
 
 def compare(record: LoadRecord) -> list[Difference]:
-    """Return the differences of a finished test."""
+    """Return the differences between the requested and the observed load of a finished test."""
     checks = (_of_flags, _of_nodes, _of_users, _of_time, _of_idle_users, _of_keys, _of_pacing)
     return [difference for check in checks for difference in check(record.asked, record.observed)]
 
@@ -101,7 +107,10 @@ def _of_nodes(asked: Asked, observed: Observed) -> Iterator[Difference]:
 
 
 def _of_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
-    """At a rate, dkv adds its own users as needed, so their number does not matter."""
+    """Yield a difference if fewer users ran than were requested.
+
+    This is not checked at a fixed rate if all users are dkv's, because dkv then adds users as needed.
+    """
     is_closed_loop = not asked.rate_per_s or observed.other_classes
     if not is_closed_loop:
         return
@@ -155,7 +164,10 @@ def _of_time(asked: Asked, observed: Observed) -> Iterator[Difference]:
 
 
 def _is_cut_short(asked: Asked, observed: Observed) -> bool:
-    """Whether the test was stopped before a planned end. A list of events reports its missing events by itself."""
+    """Whether the test was stopped before its planned end.
+
+    It is false for a test with a list of events, because the events that did not run are reported separately.
+    """
     if observed.ending is not Ending.STOPPED or asked.has_events:
         return False
     has_planned_end = asked.run_time_s or asked.shape or asked.finds_limit or asked.is_rate_ramp
@@ -176,7 +188,11 @@ def _why_shorter(run_time_s: float, observed: Observed) -> str:
 
 
 def _of_idle_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
-    """Users should run until the end if the test has a run time, and nothing in the locustfile decides otherwise."""
+    """Yield a difference if the users ended before the test did.
+
+    They are expected to run until the end only if the test has a run time, and the locustfile does not decide
+    otherwise.
+    """
     if not asked.run_time_s or asked.shape or asked.has_events or observed.ending is Ending.LOCUSTFILE:
         return
     if is_much_load(observed.idle_s, observed.measured_s):
@@ -206,7 +222,10 @@ def _of_keys(asked: Asked, observed: Observed) -> Iterator[Difference]:
 
 
 def _of_pacing(asked: Asked, observed: Observed) -> Iterator[Difference]:
-    """Users that call only a client of their own never wait for the schedule, and so keep their pace."""
+    """Yield a difference if the requested rate or load shape did not control some user classes.
+
+    Users that send only through a client of their own never wait for the pacer, and so keep their own pace.
+    """
     if not observed.paced_classes:
         return
     flag = "--dkv-rate"

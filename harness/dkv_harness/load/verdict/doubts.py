@@ -1,4 +1,8 @@
-"""Finds the terms on events that have held without showing anything, or that the machine may have failed. Pure."""
+"""Warns of requirement terms about events whose result is not trustworthy. Pure.
+
+A term may have held only because too few requests tested it, or may have been missed because the machine was
+overloaded.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,10 @@ from dkv_harness.results.request_log import Request
 def of_terms(
     findings: Sequence[Finding], ledger: Ledger, waiting: list[Request], costs: Sequence[Cost], unused_cluster: str
 ) -> Iterator[str]:
-    """Yield the warnings. ``waiting`` has the open requests, and ``unused_cluster`` is as in ``Happened``."""
+    """Yield a warning for each term about events that held, but that had too few requests to be really tested.
+
+    ``waiting`` has the open requests, and ``unused_cluster`` is as in ``Happened``.
+    """
     terms = [finding.term for finding in findings if finding.held and finding.term.event is not None]
     if terms and unused_cluster:
         texts = ",".join(term.text for term in terms)
@@ -30,7 +37,10 @@ def of_terms(
 
 
 def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
-    """Yield a warning if a recovery was missed on a full machine, where a node's start takes time from all others."""
+    """Yield a warning if a ``recovery`` term was missed while all cores of the machine were busy.
+
+    On such a machine, a node that starts takes CPU time from all other processes.
+    """
     recoveries = [finding for finding in findings if finding.term.measure == "recovery" and finding.value is not None]
     if cores.is_machine_full and not all(finding.held for finding in recoveries):
         yield f"the recovery time may be due to {cores.cause()}; lower the load, or free some cores"

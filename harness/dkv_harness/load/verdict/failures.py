@@ -1,7 +1,8 @@
-"""Decides which requests have failed without an excuse. Pure.
+"""Decides which failed requests are not excused, and so fail the test. Pure.
 
-A failure has two excuses only. A term counts it, or it follows an event that was listed or made by hand and the
-failures then end. Whether the event's fault was ended does not matter: a cluster with a dead node should serve.
+A failure is excused in only two cases. Either a requirement term covers it, or it follows a deliberate event (listed or
+manual) and the failures then stop. It does not matter whether the event's fault was removed, since a cluster with a
+dead node should still serve.
 """
 
 from __future__ import annotations
@@ -24,19 +25,27 @@ from dkv_harness.results.request_log import Request
 
 UNANSWERED_S = 2.0
 UNKNOWN_NAME_S = 10.0
-"""An open request has failed if it is older than UNANSWERED_S, and than twice the slowest answer of its name or
-the longest pause of its streams. A name without any answer may be a slow one, so it gets half of the test, up to
-UNKNOWN_NAME_S. A request of dkv's own users also gets its whole timeout.
+"""Thresholds for counting an unanswered request as failed.
+
+It must be older than UNANSWERED_S. It must also be older than twice the slowest answer, or the longest stream pause, of
+requests with the same name. If no request with that name was ever answered, the name may just be slow, so the request
+gets half of the test's duration, up to UNKNOWN_NAME_S. A request of dkv's own users also gets its whole timeout.
 """
 RECONNECT_S = 1.0
-"""How long after a change of the cluster is over failures still belong to that change."""
+"""Failures are still attributed to a change of the cluster for this long after that change is over."""
 ENDED_S_MIN = 0.5
 ENDED_GAPS = 2
-"""Failures have ended once none came for ENDED_S_MIN, and for ENDED_GAPS times the longest gap between them."""
+"""Thresholds for deciding that a series of failures has ended.
+
+No failure must have occurred for ENDED_S_MIN, and for ENDED_GAPS times the longest gap between two failures of the
+series.
+"""
 CHANCE_TO_FAIL = 0.001
 CHANCE_TO_WAIT = 0.05
-"""A name that has not come since its last failure may just be rare. If that is less likely than CHANCE_TO_FAIL, its
-users have given it up. Below CHANCE_TO_WAIT, the load goes on after a list to find out.
+"""Probability thresholds for a request name that has not been sent again since its last failure.
+
+Such a name may just be rare. If the probability of that is below CHANCE_TO_FAIL, the users are taken to have given up
+on the request. If it is below CHANCE_TO_WAIT, the load continues after the last listed event to find out.
 """
 
 
@@ -44,9 +53,11 @@ class Disturbances(NamedTuple):
     """The times of a test's events."""
 
     first_s: float = math.inf
-    """When the first event began that was listed or made by hand."""
+    """When the first deliberate event began, whether it was in ``--dkv-events`` or caused manually."""
     over_s: Sequence[float] = ()
-    """In order: when each of their commands was done, and when each election and each start of a node was over."""
+    """The sorted times at which a change of the cluster was over: an event's command, an election, or a
+    node's start.
+    """
 
     def is_calm(self, at_s: float) -> bool:
         return not self.first_s <= at_s <= (self.over_s[-1] if self.over_s else 0)
@@ -60,16 +71,20 @@ class Count(NamedTuple):
 
 
 def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[tuple[Row, Request]]:
-    """Yield each open request with its row. One that is not merely under way has the code UNANSWERED.
+    """Yield each open request with its ``Row``. A request that has waited too long gets the failure code UNANSWERED.
 
-    The limits come from what was measured, so that a late answer after the list's end does not excuse those that hang.
+    The time limits are derived only from the measured interval, so that a slow answer after the last listed event does
+    not excuse the requests that hang.
     """
     window = ledger.measured.window
     log = ledger.measured.log
 
     @cache
     def calm_s() -> float:
-        """An answer that waited for an event does not show how long one usually takes."""
+        """Return the longest latency among the requests that began outside the period of the events.
+
+        An answer that an event has delayed does not show how long a request usually takes.
+        """
         requests = chain(log.requests(), ledger.folded.slowest())
         return max((each.took_s for each in requests if events.is_calm(each.began_s)), default=math.inf)
 
@@ -89,7 +104,10 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
 
 def with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window, list[Request]]:
-    """Return a copy of the ledger's window with the open requests and the nodes' usage, and those requests."""
+    """Return a copy of the ledger's window, and the list of open requests.
+
+    The open requests and the nodes' resource usage are added to the copy.
+    """
     window = deepcopy(ledger.window)
     window.nodes = ledger.timeline.resources.of_nodes(window.began_s, window.ended_s)
     waiting = [request for _, request in open_requests(ledger, events, plan)]
@@ -108,7 +126,7 @@ def are_undecided(ledger: Ledger, events: Disturbances, plan: Plan, before_s: fl
 
 
 def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
-    """Count the failures that no event can excuse and no term counts."""
+    """Count the failures that occurred before the first event, and that no requirement term covers."""
     reported = sum(count for (at_s, _), count in ledger.window.failed_at.items() if at_s < events.first_s)
     return Count(reported, sum(at_s < events.first_s for at_s in _unanswered_at(ledger, events, plan)))
 
@@ -138,22 +156,29 @@ def lasting(
 
 
 def _unanswered_at(ledger: Ledger, events: Disturbances, plan: Plan) -> list[float]:
-    """Return when each unanswered request that no term counts became a failure at the earliest."""
+    """For each unanswered request that counts as failed, return the earliest time at which it could count so.
+
+    Requests whose failures a requirement term covers are left out.
+    """
     found = open_requests(ledger, events, plan)
     return [each.began_s + UNANSWERED_S for row, each in found if each.code and not row.has_term]
 
 
 def _of_last_change(failed_s: Sequence[float], events: Disturbances) -> Sequence[float]:
-    """Return the last failures that no change of the cluster separates. The time between two events is no gap."""
+    """Return the last series of failure times: those that no completed change of the cluster separates from the last.
+
+    This keeps the time between two events from being counted as a gap between failures.
+    """
     from_s = max((at_s + RECONNECT_S for at_s in events.over_s if at_s + RECONNECT_S < failed_s[-1]), default=-math.inf)
     return failed_s[bisect_right(failed_s, from_s) :]
 
 
 def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool:
-    """Whether the failures of writes, or else of reads, at these times have ended.
+    """Whether the failures at the times ``failed_s`` have stopped. They are of writes if ``writes``, else of reads.
 
-    One later success does not show that: only one route may be broken, or one process of the application. So one of the
-    names that failed must have recovered. A name without any success is left out, since it may be a URL that came once.
+    One later success does not prove that, because only one route or one application process may be broken. So at least
+    one of the request names that failed must have succeeded since. A name that never succeeded is ignored, since it may
+    be a URL that was requested only once.
     """
     answered_s = _last_s(window, writes, has_failed=False)
     last_failed_s = _last_s(window, writes, has_failed=True)
@@ -165,16 +190,19 @@ def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool
 
 
 def given_up(window: Window) -> list[str]:
-    """Return the frequent names that have not come again since they failed."""
+    """Return the request names that were frequent, but were not sent again after their last failure."""
     return sorted({name for writes in (False, True) for name in _given_up_at(window, writes, CHANCE_TO_FAIL)})
 
 
 def _given_up_at(window: Window, writes: bool, chance: float) -> dict[str, float]:
-    """Return when each name last failed that used to succeed too often to have stayed away since then by ``chance``.
+    """Return the time of the last failure of each request name that the users seem to have given up on.
 
-    Users that back off or stop make no more failures, although their route is dead. If a name came evenly, each of its
-    successes would fall before that failure by that time's share of the test. The chance is divided among the names
-    that failed, since one of many rare ones would meet it.
+    Users that back off or stop cause no more failures, although their route is dead. So this looks for names that
+    succeeded often before their last failure, and never after it.
+
+    If a name were sent evenly, each success would precede that failure with a probability equal to the share of the
+    test that had passed by then. A name is returned if the probability that all its successes did is below ``chance``
+    divided by the number of names that failed. Without that division, one of many rare names would qualify by accident.
     """
     answered_s = _last_s(window, writes, has_failed=False)
     failed_s = _last_s(window, writes, has_failed=True)

@@ -1,6 +1,6 @@
 """``judge`` turns a test's ledger, events and requirement into its ``Verdict``. Pure.
 
-A test passes only if load was made, everything that went wrong is accounted for, and the terms hold.
+A test passes only if the requested load was generated, every failure is excused, and all requirement terms hold.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ from dkv_harness.results.load_record import LoadRecord
 from dkv_harness.results.record import Affects, Caveat
 
 SLEPT_S_MIN = 1.0
-"""A shorter suspend could be a delay between the readings of two clocks."""
+"""The minimum time for which a machine must have been suspended for that to be reported.
+
+A smaller value could be just the delay between reading the two clocks that are compared.
+"""
 ALLOW = "a term such as failures<1% in --dkv-require allows some"
 NO_EVENTS = Disturbances()
 
@@ -51,18 +54,23 @@ class Happened:
     lost_users_s: float = 0
     """The load lost to silent workers, in seconds of full load."""
     requests_by_locust: int = 0
-    """The requests in Locust's own statistics. These also have the ones without an event."""
+    """The number of requests in Locust's own statistics. It includes those logged without Locust's
+    ``request`` event.
+    """
     troubles: Sequence[Reason] = ()
-    """The reasons that do not depend on the requests, such as a crash."""
+    """The reasons for failing the test that do not depend on the requests, such as a node's crash."""
     own_exit_code: int | None = None
     """The exit code that the locustfile has set. Without a list of events, 0 excuses the failures that Locust saw."""
     load: LoadRecord | None = None
     """The load that was asked for and observed."""
     unused_cluster: str = ""
-    """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
+    """A phrase that names the period in which the application is known to have sent the cluster no request.
+
+    It is "" if the application did send a request, or may have.
+    """
     stored_keys: int | None = None
     given_up: str = ""
-    """Why the load could not be made, if the test was given up for that before its events."""
+    """Why the requested load could not be generated, if that caused the test to be aborted before its events."""
     proxy: str = ""
     """The address of the balancer that was named, if any."""
     unapplied: Sequence[str] = ()
@@ -193,9 +201,10 @@ def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
-    """Return the terms on the whole test that were missed when the list of events ended.
+    """Return the requirement terms about the whole test that were missed at the moment when the list of events ended.
 
-    The load goes on while open requests are awaited, which could lower a share of failures below its limit.
+    The load continues while open requests are awaited, and those extra requests could bring the share of failures below
+    its limit.
     """
     if ledger.at_list_end is None:
         return {}
@@ -250,7 +259,10 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
 
 
 def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
-    """Whether terms allow the failures before the first event. A term on each event counts that time as one more."""
+    """Whether the requirement allows the failures that occurred before the first event.
+
+    A term that applies to each event treats the time before the first event as one more event.
+    """
     terms = [term for term in plan.terms if term.measure == FAILURES and not term.name and not term.event]
     if any(term.event is None for term in terms):
         return True
@@ -258,7 +270,7 @@ def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
 
 
 def _allowed_failures(ledger: Ledger, verdict: Verdict, happened: Happened, code_on_error: int) -> str:
-    """Return a line on why a test that passes may have its failed requests, or "" if it has none."""
+    """Return a line that explains why a test passes despite failed requests, or "" if no request failed."""
     plan = verdict.plan
     windows = [verdict.shown] if verdict.steps else [verdict.window, ledger.window]
     failed = max(window.latencies.failure_count() for window in windows)
@@ -286,7 +298,10 @@ def _covers_all(term: Term, window: Window) -> bool:
 
 
 def _has_requests(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> bool:
-    """Whether a request ended, or a stream brought data. Locust also counts a ``measure`` that it has cut off."""
+    """Whether the test had any load: a request ended, or a streamed response delivered data.
+
+    Locust's own count also includes ``measure`` blocks that it has interrupted, and those do not count here.
+    """
     if plan.events:
         return any(cost.requests for cost in costs)
     window = ledger.window
@@ -296,7 +311,10 @@ def _has_requests(ledger: Ledger, costs: Sequence[Cost], happened: Happened, pla
 
 
 def _of_load(ledger: Ledger, happened: Happened, plan: Plan) -> Iterator[Reason]:
-    """Yield why the load was not made, or not counted, in full. A search checks the load of each step by itself."""
+    """Yield a failure reason if the requested load was not fully generated, or not fully counted.
+
+    A search for the limit checks the load of each step separately.
+    """
     window = ledger.measured.window
     if (by_locust := ledger.window.counts[BY_LOCUST]) > (known := ledger.window.latencies.failure_count()):
         yield Reason(

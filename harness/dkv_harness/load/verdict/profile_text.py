@@ -1,4 +1,4 @@
-"""Formats a test's profile and cause: a few lines for the terminal, and a table for the report. Pure."""
+"""Formats a test's resource profile and the diagnosed cause of its latency, for the terminal and the report. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from dkv_harness.results.record import Result
 
 
 def terminal_lines(result: Result) -> list[Line]:
-    """Return the cause, and either what was not seen or the busiest node. A warning can be the third line."""
+    """Return the terminal lines on the diagnosed cause of a test's latency.
+
+    The first names the cause. The second says what could not be measured, or else describes the busiest node. A third
+    may have a warning.
+    """
     profile = result.profile
     if not (profile.nodes or profile.unseen) and result.diagnosis.cause is Limiter.UNCLEAR:
         return []

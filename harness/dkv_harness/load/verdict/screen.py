@@ -9,9 +9,15 @@ from typing import NamedTuple
 LINES_MAX = 30
 """The height of a usual terminal."""
 FLEET_LINES_MAX = 2 * LINES_MAX
-"""The room for the results of a fleet, whose tables by name are what it is run for."""
+"""The maximum number of lines for the results of a ``FleetUser`` test.
+
+It is larger than LINES_MAX, because the tables by request name are the main result of such a test.
+"""
 EVENT_LINES_MAX = LINES_MAX // 4
-"""The longest list of which each event gets a line when it is done. With their rows they fill half of the screen."""
+"""The maximum number of listed events for which a progress line is printed as each event finishes.
+
+Together with their rows in the table of events, those lines fill half of the screen.
+"""
 MORE = "this summary is shortened to one screen; --dkv-out saves all results"
 
 
@@ -19,7 +25,7 @@ class Rank(IntEnum):
     """The kinds of lines, in the order in which they are left out."""
 
     PRINTED = auto()
-    """What was printed while the test ran. Only a kept run has it again."""
+    """Lines that were already printed while the test ran. They are repeated only in the saved results."""
     NODES = auto()
     REMARKS = auto()
     STALLS_BY_NAME = auto()
@@ -40,7 +46,10 @@ def lines(rank: Rank, *texts: str) -> list[Line]:
 
 
 def fitted(every: Sequence[Line], room: int, *, is_kept: bool) -> list[str]:
-    """Return at most ``room`` lines, unless more have the rank ALWAYS. MORE is for a run that is not kept."""
+    """Return at most ``room`` lines, dropping the lowest ranks first. Lines of rank ALWAYS are never dropped.
+
+    If lines are dropped and the results are not saved (``is_kept`` is false), the hint MORE is put first.
+    """
     new = [line for line in every if line.rank is not Rank.PRINTED]
     for least in Rank:
         shown = [line.text for line in new if line.rank >= least]

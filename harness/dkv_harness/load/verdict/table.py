@@ -1,4 +1,7 @@
-"""Builds the table of events of a finished test, with the waits that are in no request's latency. Pure."""
+"""Builds the table of events of a finished test. Pure.
+
+It adds the waits that no request's latency includes, such as the pauses in a streamed response.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +45,18 @@ def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[Event
 
 
 def silences(ledger: Ledger) -> list[Request]:
-    """Return, as open requests, the silences of users that have clients of their own."""
+    """Return an open request for each user that has a client of its own and is within a task.
+
+    The request stands for the time in which that user has reported nothing.
+    """
     return [ledger.as_open_request(wait) for wait in ledger.silent]
 
 
 def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
-    """Add the waits that reach into a row's window. One that has ended counts from the window's opening at most.
+    """Return ``row`` with the waits that overlap its window added as stalls.
 
-    A user that hangs sends no more late requests, which would look like a recovery.
+    A wait that has ended counts only from the start of the window. If a request stayed unanswered, the recovery time
+    becomes infinite: a hanging user sends no more slow requests, which would otherwise look like a recovery.
     """
     from_s = row.window.from_s
     to_s = row.window.to_s or 0

@@ -43,7 +43,7 @@ CLOSED_LOOP = "users wait for their answers, so they send less during a stall: s
 
 
 class Cause(Enum):
-    """The kinds of reasons. Each value begins with the subject of its ``MISSED`` line."""
+    """The kinds of reasons for which a test fails. Each value begins with the subject of its ``MISSED`` output line."""
 
     CRASH = "cluster", auto()
     STOPPED_EARLY = "test", auto()
@@ -91,10 +91,10 @@ class Verdict:
     lost_users_s: float = 0
     code_on_error: int = 1
     overtime_s: float = 0
-    """How long the load went on after its list, for failures to end."""
+    """How long the load continued after the last listed event, to see whether the failures would stop."""
     caveats: Sequence[Caveat] = ()
     profile: Profile = field(default_factory=Profile)
-    """That of ``explained``."""
+    """The resource profile of the measurement window that ``explained`` returns."""
     evidence: Evidence = field(default_factory=Evidence)
     stored_keys: int | None = None
     load: LoadRecord | None = None
@@ -131,7 +131,10 @@ class Verdict:
 
     @property
     def explained(self) -> Window:
-        """The window whose cause is named. After a search, it is the lowest step that missed."""
+        """The measurement window for which the cause of the latency is diagnosed.
+
+        After a search for the limit, it is that of the lowest rate that failed.
+        """
         missed = limit.lowest_missed(self.steps)
         return missed.window if missed else self.shown
 
@@ -189,7 +192,9 @@ class Verdict:
         return 0 if self.held else self.code_on_error or 1
 
     def figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[str]:
-        """Return the texts of ``ranked_figures``."""
+        """Return the lines about the test as a whole as plain strings: those of ``ranked_figures``, without their
+        ranks.
+        """
         return [line.text for line in self.ranked_figures(cluster, shares, rate_varies=rate_varies)]
 
     def ranked_figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[Line]:
@@ -229,7 +234,7 @@ class Verdict:
         return found + profile_text.terminal_lines(result)
 
     def table(self, zero_s: float) -> list[str]:
-        """Return the texts of ``ranked_table``."""
+        """Return the lines of the table of events as plain strings: those of ``ranked_table``, without their ranks."""
         return [line.text for line in self.ranked_table(zero_s)]
 
     def ranked_table(self, zero_s: float) -> list[Line]:

@@ -52,13 +52,18 @@ def throttled_node(nodes: Nodes, least_share: float = THROTTLED_SHARE_MIN) -> Di
 
 QUOTA_THROTTLED_SHARE_MIN = 0.1
 QUOTA_USED_SHARE_MIN = 0.6
-"""A container's quota is the cause if it stopped the test's processes for the first share of the time, and if they used
-the second share of it. Otherwise other programs in the container may have used it up.
+"""Thresholds for blaming a container's CPU quota.
+
+The quota must have throttled the test's processes for QUOTA_THROTTLED_SHARE_MIN of the time, and those processes must
+have used QUOTA_USED_SHARE_MIN of the quota. Otherwise other programs in the container may have used it up.
 """
 
 
 def container_quota(profile: Profile, least_share: float = QUOTA_THROTTLED_SHARE_MIN) -> Diagnosis | None:
-    """Name a container's quota: as the nodes' CPU if they are in it, and else as the load generator."""
+    """Return a diagnosis if a container's CPU quota throttled the test for ``least_share`` of the time, or else None.
+
+    The cause is the nodes' CPU if they run in that container, and otherwise the load generator.
+    """
     confined = [node for node in profile.nodes.values() if (node.quota_throttled or 0) >= least_share]
     is_locust_confined = (profile.locust_quota_throttled or 0) >= least_share
     used = sum(node.cpu or 0 for node in confined) + (profile.locust_cpu if is_locust_confined else 0)
@@ -82,7 +87,11 @@ def container_quota(profile: Profile, least_share: float = QUOTA_THROTTLED_SHARE
 
 TAIL_THROTTLED_SHARE_MIN = 0.02
 TAIL_THROTTLED_MS_MAX = 300.0
-"""Less throttling can explain a tail that is about as rare as it, and no longer than three periods of a quota."""
+"""Thresholds for blaming a latency tail on light CPU throttling, below THROTTLED_SHARE_MIN.
+
+The slow requests must be about as rare as the throttling, and must take no longer than TAIL_THROTTLED_MS_MAX, which is
+three periods of a CPU quota.
+"""
 
 
 def throttled_tail(profile: Profile, nodes: Nodes, slow: SlowRequests) -> Diagnosis | None:
@@ -108,7 +117,10 @@ def hypervisor(profile: Profile) -> Diagnosis | None:
 
 
 BLOCKED_SHARE_MAX = 0.1
-"""The share of the time by which the timers of Locust's event loop may be late. An idle one has about 0.01."""
+"""Locust's event loop counts as blocked if its timers are late for more than this share of the time.
+
+For an idle event loop, the share is about 0.01.
+"""
 
 
 def load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None:
@@ -132,7 +144,11 @@ def load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None:
 
 REQUEST_CPU_MS_MIN = 5.0
 WORKING_SHARE_MIN = 0.15
-"""A node's CPU time per request counts from this length, and from this share of a core, far above an idle node's."""
+"""Thresholds for blaming a node's CPU time per request.
+
+That time must be at least REQUEST_CPU_MS_MIN. The node must also use at least WORKING_SHARE_MIN of a core, which is far
+more than an idle node uses.
+"""
 
 
 def costly_requests(nodes: Nodes, slow: SlowRequests, rate_per_s: float) -> Diagnosis | None:
@@ -170,7 +186,10 @@ def _full_machine(profile: Profile) -> Diagnosis | None:
 
 
 def _shared_cores(profile: Profile) -> Diagnosis | None:
-    """The nodes may be confined to some cores, which are then full on a machine that is not."""
+    """Return a diagnosis if the cores to which the nodes are confined were all busy, or else None.
+
+    That can happen while the machine's other cores are idle.
+    """
     name, node = busiest_node(profile.nodes)
     busy = profile.node_cores_busy or 0
     if busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:

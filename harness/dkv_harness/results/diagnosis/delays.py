@@ -20,17 +20,26 @@ from dkv_harness.results.causes import (
 
 LATENCY_SHARE_MIN = 1 / 3
 DELAY_MS_MIN = 1.0
-"""A delay is the cause from this share of the latency, and from this length. The share is below a half because a write
-often waits twice: for the running fsync and its own, or for the way to the leader and for the replication.
+"""Thresholds for blaming the disk or the network.
+
+Its mean delay must be at least DELAY_MS_MIN, and at least LATENCY_SHARE_MIN of the latency. That share is below a half
+because a write often waits twice: for the running fsync and for its own, or for the trip to the leader and for the
+replication.
 """
 DELAY_LAGS_MIN = 2
-"""A delay must also be so many times the lag of the event loops. A node that is short of CPU inflates both alike."""
+"""A disk or network delay is blamed only if it is at least this many times the lag of the nodes' event loops.
+
+A node that is short of CPU inflates both measurements alike.
+"""
 LATENCY_FACTOR_MAX = 1.5
 """Requests cannot have waited for a delay that is so many times their latency."""
 
 
 def delay(profile: Profile, slow: SlowRequests, least_ms: float = DELAY_MS_MIN) -> Diagnosis | None:
-    """Name the disk or the network, whichever takes longer, if that is ``least_ms`` and much of the latency."""
+    """Return a diagnosis that blames the disk or the network, whichever has the longer mean delay, or None.
+
+    The delay must be at least ``least_ms``, and a large part of the slow requests' latency.
+    """
     nodes = _nodes_of(profile, slow)
     lag_ms = _typical_ms(each.loop_lag_ms for each in nodes)
     least_ms = max(least_ms, DELAY_LAGS_MIN * lag_ms, LATENCY_SHARE_MIN * slow.latency_ms)
@@ -44,7 +53,10 @@ def delay(profile: Profile, slow: SlowRequests, least_ms: float = DELAY_MS_MIN) 
 
 LONG_DELAY_MS = 50.0
 LONG_DELAY_LAGS = 10
-"""Waiting for a core cannot explain a delay that is this long, and so many times the lag of the event loops."""
+"""Thresholds for a disk or network delay that is too long to be explained by waiting for a CPU core.
+
+It must be at least LONG_DELAY_MS, and at least LONG_DELAY_LAGS times the lag of the nodes' event loops.
+"""
 
 
 def long_delay(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
@@ -54,13 +66,16 @@ def long_delay(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
 
 
 FAULT_DELAY_FACTOR = 10
-"""Under a fault, a mean delay explains a latency unless it is so many times as long. At 20 % loss it is about 3."""
+"""Under a known fault, a mean disk or network delay explains a latency unless it is this many times that latency.
+
+At 20 % packet loss, the factor is about 3.
+"""
 
 
 def active_fault(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
-    """Name the disk or the network if a fault is known to slow it, and if that shows in its mean.
+    """Return a diagnosis if a known fault slows the disk or the network, and its mean delay shows that. Else None.
 
-    Lost messages delay some round trips by far more than others, so that mean need not be close to the latency.
+    Lost messages delay some round trips far more than others, so the mean delay need not be close to the latency.
     """
     slowed = slow.waits_for & {fault.slows for fault in profile.faults}
     nodes = _nodes_of(profile, slow)
@@ -73,7 +88,7 @@ def active_fault(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
 
 
 SLOWER_NODE_FACTOR = 2.5
-"""A node's disk or network is slow by itself if it takes so many times as long as those of the other nodes."""
+"""One node's disk or network counts as slow if its delay is at least this many times that of the other nodes."""
 
 
 def is_slower_than_others(nodes: Nodes, name: str) -> bool:
@@ -107,13 +122,16 @@ def _delays(nodes: Sequence[NodeProfile]) -> Iterator[tuple[float, Limiter]]:
 
 
 def _typical_ms(times_ms: Iterable[float | None]) -> float:
-    """Return the time within which a majority is done, or 0 if no time is known."""
+    """Return the upper median of the nodes' times, within which a majority of them is done, or 0 if no time
+    is known.
+    """
     return median_high([time_ms for time_ms in times_ms if time_ms is not None] or [0.0])
 
 
 def _common_ms(times_ms: Iterable[float | None]) -> float:
-    """Return the time that all leaders take at least, or 0 if no time is known.
+    """Return the minimum of the leaders' times, or 0 if no time is known.
 
-    One that was paused, and so replaced, has counted the pause into its round trips and perhaps into an fsync.
+    The minimum is used because a leader that was paused, and then replaced, has counted the pause in its round trips
+    and perhaps in an fsync.
     """
     return min((time_ms for time_ms in times_ms if time_ms is not None), default=0.0)

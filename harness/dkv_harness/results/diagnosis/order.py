@@ -20,7 +20,10 @@ from dkv_harness.results.diagnosis import cpu, delays
 
 
 def diagnose(profile: Profile, slow: SlowRequests | None, *, mean_ms: float | None, rate_per_s: float = 0) -> Diagnosis:
-    """Name the cause, and where and when. ``mean_ms`` and ``rate_per_s`` are those of all requests."""
+    """Diagnose the cause of the slow requests, and name the node or event in which they are concentrated.
+
+    ``mean_ms`` and ``rate_per_s`` are those of all requests.
+    """
     if slow is None:  # No request has a latency, but the CPU may still tell why.
         return _in_whole_test(profile, SlowRequests(requests="", latency_ms=0), None, 0) or Diagnosis()
     found = _in_event(slow, slow.event) if slow.event else _in_whole_test(profile, slow, mean_ms, rate_per_s)
@@ -42,7 +45,11 @@ def diagnose(profile: Profile, slow: SlowRequests | None, *, mean_ms: float | No
 
 
 def _in_event(slow: SlowRequests, event: Concentration) -> Diagnosis | None:
-    """Look only at what an event does directly. A failover fills the machine too, but that is its effect."""
+    """Diagnose slow requests that are concentrated in one event, or return None.
+
+    Only an event's direct effects are considered: throttled nodes, and a slow disk or network. A failover also keeps
+    the machine busy, but that is a consequence and not the cause.
+    """
     if event.profile is None:
         return None
     harmed = {name: node for name, node in event.profile.nodes.items() if name in event.nodes}
@@ -77,7 +84,11 @@ def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, 
 
 
 def _needed_nodes(profile: Profile, slow: SlowRequests) -> Nodes:
-    """Return the nodes for which the slow requests wait: those that answered, the leaders, and a majority's slowest."""
+    """Return the nodes that the slow requests wait for.
+
+    They are the nodes that answered them. For requests that need other nodes too, the leaders and the least throttled
+    majority are added.
+    """
     if not slow.answered_by:
         return profile.nodes
     names = set(slow.answered_by)

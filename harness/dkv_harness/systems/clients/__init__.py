@@ -1,1 +1,5 @@
-"""The clients that workloads use: dkv's own, its rough callers, and those over any adapter's connections."""
+"""The clients that workloads use.
+
+They are dkv's own client, raw HTTP clients that deliberately misbehave ("rough callers"), and clients over any
+adapter's connections.
+"""

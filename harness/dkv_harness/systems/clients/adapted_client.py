@@ -22,7 +22,8 @@ ROUND_PAUSE_S = 0.05
 ATTEMPT_S = 1.0
 """The time limit for connecting to one node, or for reading from it, before the next node is tried.
 
-The limit is half of the operation's remaining time if that is more. A write that was sent gets all the remaining time.
+If half of the operation's remaining time is longer, that is the limit instead. A write that was already sent gets all
+the remaining time.
 """
 STAY_OPERATIONS = 32
 """The number of operations after which a client moves to the next node.
@@ -102,7 +103,11 @@ class AdaptedClient:
             self._connections.popitem()[1].close()
 
     async def perform(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
-        """Run ``act`` on a connection. Unless it ``mutates``, it is retried after an unknown outcome too."""
+        """Run ``act`` on a connection, and retry it at other nodes until the timeout.
+
+        If it ``mutates`` the store, it is retried only when it certainly had no effect. Otherwise it is also retried
+        after an unknown outcome.
+        """
         now = asyncio.get_running_loop().time
         deadline_s = now() + self._timeout_s
         failures = 0
@@ -221,7 +226,10 @@ async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str
 
 
 async def survey_adapted(adapter: Adapter, nodes: Sequence[Node], members: Sequence[Member]) -> Survey:
-    """Ask the running ``members`` for their status, all at once. ``nodes`` is the whole cluster."""
+    """Return the cluster's status, by querying all running ``members`` at once through the adapter.
+
+    ``nodes`` is the whole cluster.
+    """
     running = {member.name for member in members if member.state is State.RUNNING}
     asked = [node for node in nodes if node.name in running]
     statuses = await asyncio.gather(*(status_of(adapter, node, nodes) for node in asked))

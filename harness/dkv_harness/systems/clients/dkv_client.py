@@ -41,7 +41,10 @@ class DkvClient:
         self._client = self._new_client()
 
     def try_once(self) -> None:
-        """Send no ids and repeat nothing, so that each refusal reaches the history. Call it before any operation."""
+        """Turn off retries and idempotency ids, so that every refused request appears in the history.
+
+        Call it before the first operation.
+        """
         self._client = self._new_client(idempotent=False, retry=Retry(max_attempts=1))
 
     async def read(self, key: str) -> Version:

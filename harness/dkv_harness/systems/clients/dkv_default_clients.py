@@ -1,9 +1,8 @@
-"""Tests dkv's Python clients as a program uses them: one shared ``AsyncClient`` and one shared blocking ``Client``,
-both with their default settings.
+"""Tests dkv's Python clients as a program uses them: shared, and with their default settings.
 
-The testbed's other clients each have an ``AsyncClient`` of their own with a short timeout. A shared client with the
-default timeout does more: it pipelines, learns which nodes are slow, asks a second node, and sends a write again to a
-new leader. All of that has to be linearizable too.
+There is one shared ``AsyncClient`` and one shared blocking ``Client``. The testbed's other clients each have their own
+``AsyncClient`` with a short timeout. A shared client with the default timeout does more: it pipelines, learns which
+nodes are slow, asks a second node, and resends a write to a new leader. All of that has to be linearizable too.
 """
 
 from __future__ import annotations

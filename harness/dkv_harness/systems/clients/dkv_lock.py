@@ -2,8 +2,8 @@
 
 A change takes the lock that guards its register, reads the register, pauses, and then writes based on what it read. As
 long as one client at a time holds the lock, the history is linearizable. If two held it at once, one would overwrite a
-value that it has not seen, and the checker would find no valid order. Holders rarely meet in so short a pause, so
-``dkv_harness.checker.leases`` also compares the times that dkv has promised them.
+value that it has not seen, and the checker would find no valid order. Two holders rarely overlap in so short a pause,
+so ``dkv_harness.checker.leases`` also compares the lease periods that dkv has granted them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ TTL_S = 1.0
 """The TTL of a lock. It is about as long as an election, so that some holders lose their lock."""
 
 LOCKS = 4
-"""The registers share this many locks. So a client that lags behind the plan, at older registers, still has rivals."""
+"""The number of locks that all registers share.
+
+Because the locks are shared, a client that lags behind the plan and works on older registers still competes with the
+others.
+"""
 
 WORK_S = 0.005
 """The pause between reading a register and changing it."""
@@ -39,7 +43,9 @@ class FencedRegisters:
         self._registers: dict[str, Version] = {}
         self._tokens = count(1)
         self.leases = Leases()
-        """What the holders of the registers' locks were promised."""
+        """The lease periods that dkv has granted to the holders of the registers' locks, for the check that none
+        overlap.
+        """
 
     def get(self, key: str) -> Version:
         return self._registers.get(key, ABSENT)
@@ -99,7 +105,10 @@ class LockClient(DkvClient):
 
     @asynccontextmanager
     async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
-        """Hold a lock, and record its promise. Yields a function that raises if the lock is no longer held."""
+        """Hold the lock ``name`` within the block, and record the lease period that dkv has granted.
+
+        It yields a function that raises an error if the lock is no longer held.
+        """
         holder = locks.random_id()
         sent_s = locks.now()
         leases = self._registers.leases

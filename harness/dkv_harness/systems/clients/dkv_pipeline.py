@@ -22,7 +22,7 @@ from dkv_harness.history.events import EventType
 
 REQUEST_S = 1.0
 PIPELINE_S = 3.0
-"""The timeout that the node is given for one request (REQUEST_S), and ours for a whole pipeline (PIPELINE_S)."""
+"""REQUEST_S is the timeout that the node gets for one request. PIPELINE_S is the client's for a whole pipeline."""
 READ_BYTES = 64 * 1024
 
 

@@ -1,4 +1,7 @@
-"""The clients of dkv's workloads as rough callers: the same operations, by plain HTTP on every route that has them."""
+"""Variants of the clients of dkv's workloads that send their operations as "rough callers".
+
+A rough caller uses raw HTTP on every route that offers the operation, and deliberately stalls or breaks connections.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,26 @@ from dkv_harness.systems.clients.rough_caller import Result, RoughCaller
 from dkv_harness.systems.clients.rough_http import MOMENT_S
 
 GRANT_TIMEOUT_S = 5.0
-"""How long a caller waits for the answer about a lock. It outlasts any pause, so a deposed leader's answer is heard."""
+"""How long a client waits for the answer to a lock request.
+
+It is longer than any injected pause, so that the late answer of a deposed leader is still received.
+"""
 OUTLASTING_SHARE = 0.01
-"""The share of holders that pause until their lock has expired. Each holds up all others for that time."""
+"""The share of lock holders that pause until their lock has expired. Each blocks all other clients for that time."""
 RENEWING_SHARE = 0.3
 ASKING_AGAIN_SHARE = 0.2
 PATIENCE_S = 0.5
-"""The longest that a holder waits when it keeps asking. An election takes longer, so some give up at each stage."""
+"""The maximum time for which a lock holder waits for each answer in ``keep_asking``.
+
+An election takes longer, so some holders give up in each stage of an election.
+"""
 
 
 class RoughClient(DkvClient):
-    """An ``interfaces.Client`` for registers that is a rough caller. Seed ``rng`` before the first operation."""
+    """An ``interfaces.Client`` for registers that sends raw HTTP, and deliberately stalls or breaks some connections.
+
+    Seed ``rng`` before the first operation.
+    """
 
     def __init__(
         self, addresses: Sequence[str], timeout_s: float, name_of: Callable[[str], str], credentials: Credentials
@@ -86,7 +98,9 @@ class RoughClient(DkvClient):
 
 
 class RoughIncrClient(RoughClient, IncrClient):
-    """An ``IncrClient`` that is a rough caller."""
+    """An ``IncrClient`` that sends raw HTTP, and deliberately stalls or breaks some connections (see
+    ``RoughCaller``).
+    """
 
     async def increment(self, key: str, by: int) -> int:
         body = (await self._ask(_post("/", Incr(key, by)), _post("/", [Incr(key, by)]))).body
@@ -94,7 +108,7 @@ class RoughIncrClient(RoughClient, IncrClient):
 
 
 class RoughTxnClient(TxnClient, RoughClient):
-    """A ``TxnClient`` that is a rough caller."""
+    """A ``TxnClient`` that sends raw HTTP, and deliberately stalls or breaks some connections (see ``RoughCaller``)."""
 
     async def page(self, prefix: str, after: str = "", limit: int = PAGE_KEYS) -> list[tuple[str, Version]]:
         query = urlencode({"prefix": prefix, "after": after, "limit": limit})
@@ -120,10 +134,15 @@ class RoughTxnClient(TxnClient, RoughClient):
 
 
 class RoughLockClient(LockClient, RoughClient):
-    """A ``LockClient`` that is a rough caller. When it has hung up on a wait, it asks again as the same holder."""
+    """A ``LockClient`` that sends raw HTTP, and deliberately stalls or breaks some connections (see ``RoughCaller``).
+
+    If it has closed a connection while waiting for a lock, it requests the lock again with the same holder id.
+    """
 
     async def keep_renewing(self, name: str, duration_s: float) -> None:
-        """Ask the leader for a lock, again and again for ``duration_s``, and leave it to expire."""
+        """Request the lock ``name`` from the leader in a tight loop for ``duration_s``, and then let the lock
+        expire.
+        """
         holder = locks.random_id()
         request = Request("PUT", f"/v1/locks/{name}?id={holder}&ttl={TTL_S}")
         with suppress(OSError):  # This includes the timeout.
@@ -131,7 +150,9 @@ class RoughLockClient(LockClient, RoughClient):
                 await self._caller.repeat(request, duration_s, lambda result: self._record(name, holder, result))
 
     async def keep_asking(self, name: str, duration_s: float) -> None:
-        """Take a lock for ``duration_s``, and meanwhile ask for it again and again, at any node."""
+        """Take a lock with a TTL of ``duration_s``, and keep requesting it again as the same holder, at
+        random nodes.
+        """
         holder = locks.random_id()
         end_s = locks.now() + duration_s
         await self._ask_as_waiter(name, holder, duration_s, GRANT_TIMEOUT_S)
@@ -140,7 +161,10 @@ class RoughLockClient(LockClient, RoughClient):
             await self._ask_as_waiter(name, holder, duration_s, self.rng.uniform(0, PATIENCE_S))
 
     async def _ask_as_waiter(self, name: str, holder: str, ttl_s: float, patience_s: float) -> None:
-        """Ask with ``wait``, and give up after ``patience_s``. That must not cost a holder its lock."""
+        """Request a lock with the ``wait`` parameter, and close the connection after ``patience_s``.
+
+        If the caller already holds the lock, giving up on this request must not make it lose the lock.
+        """
         request = Request("PUT", f"/v1/locks/{quote(name)}?id={holder}&ttl={ttl_s:.3f}&wait={GRANT_TIMEOUT_S}")
         if result := await self._caller.ask_once(request, patience_s):
             self._record(name, holder, result)
@@ -168,7 +192,10 @@ class RoughLockClient(LockClient, RoughClient):
                 await self._caller.ask(Request("DELETE", path), self._timeout_s, needs_id=True)
 
     async def _lease(self, name: str, holder: str, path: str) -> Lease:
-        """Take or renew the lock, and record what was promised. Raises ``NotApplied``, as no register was changed."""
+        """Take or renew the lock, and record the lease period that was granted.
+
+        Any failure raises ``NotApplied``, because no register has been changed yet.
+        """
         request = Request("PUT", f"{path}&ttl={TTL_S}")
         try:
             result = await self._caller.ask(request, GRANT_TIMEOUT_S, needs_id=True, waits="&wait=" in path)

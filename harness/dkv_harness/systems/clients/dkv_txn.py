@@ -1,9 +1,10 @@
 """A client for dkv's transactions and scans, for the workloads ``store`` and ``txn``.
 
-``store`` uses them and batches directly. ``txn`` uses registers that are each stored in three keys. Every write
-sets the three keys to one value in one transaction. A read takes them from one page of a scan, or from one batch. So
-the testbed's checks of registers also check transactions: if a transaction took effect in part, or a page mixed two
-states, a read would see different values. It then returns them joined, which is a value that was never written.
+``store`` uses transactions, scans and batches directly. ``txn`` uses registers that are each stored in three keys.
+Every write sets the three keys to one value in one transaction. A read takes them from one page of a scan, or from one
+batch. So the testbed's checks of registers also check transactions: if a transaction took effect in part, or a page
+mixed two states, a read would see different values. The read then returns those values joined, which is a value that
+was never written.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""``RoughCaller`` gets one request answered over rough connections, and asks again as the manual says.
+"""``RoughCaller`` sends a request over deliberately unreliable connections, and retries as dkv's manual prescribes.
 
-It knows dkv only from the manual, and believes every answer. So a request counts as not applied if each attempt was
-refused as ``not_applied`` or was never sent whole. If it takes effect all the same, the history shows that.
+It relies only on the manual, and trusts every answer. So a request counts as not applied if each attempt was refused as
+``not_applied`` or was never sent completely. If the request takes effect nevertheless, the history check reveals that.
 """
 
 from __future__ import annotations
@@ -21,21 +21,32 @@ from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems.clients.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 
 ROUGH_SHARE = 0.3
-"""The share of connections that break off."""
+"""The share of connections that the client deliberately disrupts, by stalling, closing or resetting them."""
 HASTY_SHARE = 0.3
-"""The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
+"""The share of write attempts that go to a follower with a very short timeout, drawn from the range HASTY_S.
+
+A commit often takes longer than that timeout.
+"""
 HASTY_S = (0.01, 0.018)
 LEADER_SHARE = 0.7
-"""The share of the other attempts that go straight to the leader."""
+"""The share of attempts that go straight to the leader, among those that are not deliberately sent to a follower."""
 IMPATIENT_SHARE = 0.5
-"""The share of waits for a lock that end after a time from IMPATIENT_S, which is about as long as a lock is held."""
+"""The share of waits for a lock that the client abandons after a short time, drawn from the range IMPATIENT_S.
+
+That is about as long as a lock is usually held.
+"""
 IMPATIENT_S = (0.01, 0.08)
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 TRUSTING_SHARE = 0.3
-"""The share of writes that are left to a follower to see through: sent once, without an id, and waited for."""
+"""The share of writes that are sent once to a follower, without an idempotency id, and awaited without disruption.
+
+The follower alone is then responsible for completing the write.
+"""
 ATTEMPTS_MAX = 8
-"""With this many attempts, hardly any request to a healthy cluster stays without an answer."""
+"""The maximum number of attempts for one request. With this many, almost every request to a healthy cluster is
+answered.
+"""
 CONNECT_S = 0.5
 """How long a caller tries to connect before it turns to another node."""
 PAUSE_S = 0.02
@@ -43,11 +54,17 @@ PAUSE_S = 0.02
 RESULTS = frozenset(
     {"KEY_NOT_FOUND", "CAS_MISMATCH", "PRECONDITION_FAILED", "TXN_FAILED", "LOCKED", "LOCK_LOST", "ANSWER_LOST"}
 )
-"""The errors that are a request's result. A repetition gets them too, so they end all doubt."""
+"""The error codes that are the final result of a request.
+
+A retry would get the same error, so such an answer also settles the outcome of all earlier attempts.
+"""
 
 
 class Result(NamedTuple):
-    """An answer. ``code`` is one of ``RESULTS``, or empty for a success. ``sent_s`` is on the clock of locks."""
+    """The answer to a request. ``code`` is one of ``RESULTS``, or empty for a success.
+
+    ``sent_s`` is when the request was sent, by ``locks.now``.
+    """
 
     code: str
     body: Any
@@ -56,7 +73,10 @@ class Result(NamedTuple):
 
 
 class RoughCaller:
-    """Sends requests one after the other, to the leader and through followers."""
+    """A raw HTTP client that deliberately stalls or breaks some of its connections, and retries as the manual says.
+
+    It sends one request at a time, to the leader or through a follower.
+    """
 
     def __init__(
         self, rng: random.Random, addresses: Sequence[str], name_of: Callable[[str], str], credentials: Credentials
@@ -74,10 +94,11 @@ class RoughCaller:
         """The open connections, each of which ends within seconds."""
 
     async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False, waits: bool = False) -> Result:
-        """Return the answer to a request. Raises ``NotApplied`` or ``Unknown``.
+        """Send a request, with retries, and return its answer. Raises ``NotApplied`` or ``Unknown``.
 
-        Beside it, one connection with only fillers breaks off at some node. That costs the history no unknown outcome.
-        If the request ``waits`` for a lock, some attempts hang up in the middle of the wait.
+        In parallel, it opens a connection to a random node, sends only filler requests on it, and disrupts it. That
+        adds no unknown outcome to the history. If the request ``waits`` for a lock, some attempts close the connection
+        in the middle of the wait.
         """
         rng = self._rng
         headers = dict(request.headers)
@@ -112,7 +133,10 @@ class RoughCaller:
         raise Unknown(code, node) if is_in_doubt else NotApplied(code, node)
 
     async def ask_once(self, request: Request, patience_s: float) -> Result | None:
-        """Have any node see a write through, and hang up after ``patience_s``. Returns a success, or else None."""
+        """Send a write once to a random node, which may forward it, and close the connection after ``patience_s``.
+
+        Return the result if the write succeeded, and otherwise None.
+        """
         address = self._rng.choice(self._addresses)
         sent_s = locks.now()
         headers = {"Idempotency-Key": locks.random_id()}
@@ -121,9 +145,11 @@ class RoughCaller:
         return None if "code" in body else Result("", body, self._name_of(address), sent_s)
 
     async def repeat(self, request: Request, duration_s: float, hear: Callable[[Result], object]) -> None:
-        """Send a request to the leader again and again on one connection, which is fast enough to keep it busy.
+        """Send a request to the leader repeatedly for ``duration_s``, on one connection, fast enough to keep the leader
+        busy.
 
-        ``hear`` gets each success, and any error but one redirect ends it. Raises ``OSError``, and has no timeout.
+        ``hear`` is called with each success. One redirect is followed, and any other error reply ends the loop. Raises
+        ``OSError``, and has no timeout.
         """
         address = self._rng.choice(self._addresses)
         end_s = locks.now() + duration_s
@@ -162,7 +188,10 @@ class RoughCaller:
         return conversation, task
 
     def _routed(self, request: Request, headers: dict[str, str], *, trusts: bool) -> tuple[str, Request]:
-        """Draw the node of one attempt, and whether it is to forward the request and to give up early."""
+        """Randomly choose the node for one attempt, and return its address and the adjusted request.
+
+        It also chooses whether the node may forward the request, and whether the node gets a very short timeout.
+        """
         rng = self._rng
         path = f"{request.path}{'&' if '?' in request.path else '?'}forward="
         address = rng.choice(self._addresses)
@@ -176,9 +205,10 @@ class RoughCaller:
         return address, Request(request.method, path + forward, request.body, headers)
 
     async def _attempt(self, address: str, request: Request, timeout_s: float, rough_share: float) -> Any:
-        """Return the reply's JSON, or without a reply a ``code`` and an ``outcome``.
+        """Make one attempt, and return the reply's JSON. Without a reply, return a dict with a ``code`` and an
+        ``outcome``.
 
-        A stalled connection is left to itself, so its request may arrive after the repetition.
+        A deliberately stalled connection continues in the background, so its request may arrive after the retry.
         """
         script = draw_script(self._rng, request, self._headers, rough_share)
         conversation, task = self._begin(address, script, timeout_s)

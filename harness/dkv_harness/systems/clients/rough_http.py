@@ -1,7 +1,8 @@
-"""One connection of a *rough caller*: an HTTP client that does whatever TCP and HTTP allow.
+"""One connection of a *rough caller*: an HTTP client that does anything that TCP and HTTP allow.
 
-It pipelines its request among others of any route, sends bodies in chunks or behind ``Expect``, and stalls, hangs up or
-resets at any byte. ``draw_script`` decides all that from a seed, and ``Conversation`` carries it out.
+It pipelines its request among other requests for any route, and sends bodies in chunks or after ``Expect``. It may
+stall, close or reset the connection at any byte. ``draw_script`` makes all these choices from a seed, and
+``Conversation`` carries them out.
 """
 
 from __future__ import annotations
@@ -22,9 +23,15 @@ from dkv.client.transport.http1 import ReplyStream, Target
 from dkv.runtime import transports
 
 STALL_S = (0.9, 1.8)
-"""The range of a stall. After 1 to 1.5 s a node hands a half-sent request from its lane to aiohttp."""
+"""The range of the duration of a deliberate stall in the middle of a request.
+
+It spans the 1 to 1.5 s after which a node passes a half-sent request from its fast HTTP path (the "lane") to aiohttp.
+"""
 MOMENT_S = 0.02
-"""The longest of the short waits. A commit takes some milliseconds, so they end before, during and after one."""
+"""The maximum length of the client's short random waits.
+
+A commit takes a few milliseconds, so these waits end before, during or after a commit.
+"""
 CHUNKS_MAX = 64
 READ_BYTES = 64 * 1024
 
@@ -42,13 +49,18 @@ FILLERS = (
     Request("GET", "/livez"),
     Request("GET", "/nowhere"),
 )
-"""The requests around the one that counts. Some pass through the log, but none changes what a check looks at."""
+"""Filler requests, which are pipelined before and after the request that the history records.
+
+Some go through the Raft log, but none changes any data that a check reads.
+"""
 WATCH = Request("GET", "/v1/watch?prefix=rough")
-"""A filler whose reply has no end, so it never comes before the request that counts."""
+"""A filler request whose reply never ends. It is therefore never sent before the request that the history records."""
 
 
 class Ending(Enum):
-    """What the caller does after its last byte. After ``WAIT`` and ``HALF_CLOSE`` it reads."""
+    """How the client ends a connection after sending its last byte. With ``WAIT`` and ``HALF_CLOSE`` it reads the
+    replies.
+    """
 
     WAIT = auto()
     HALF_CLOSE = auto()
@@ -58,9 +70,10 @@ class Ending(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """What one connection does: it sends each of ``pieces`` and pauses for the seconds beside it, and then ends.
+    """The plan for one connection: send each of ``pieces``, pause for the seconds paired with it, and apply ``ending``.
 
-    ``place`` is the number of requests before the one that counts, and ``is_whole`` whether all of that one is sent.
+    ``place`` is the number of filler requests before the request that the history records. ``is_whole`` says whether
+    that request is sent completely.
     """
 
     pieces: tuple[tuple[bytes, float], ...]
@@ -74,7 +87,10 @@ class Script:
 
 
 def draw_script(rng: random.Random, request: Request, headers: Mapping[str, str], rough_share: float) -> Script:
-    """Draw how to send ``request``. ``rough_share`` of the scripts break off. ``headers`` go with every request."""
+    """Randomly choose a ``Script`` for sending ``request``. ``headers`` are added to every request.
+
+    ``rough_share`` is the probability that the script disrupts the connection.
+    """
     is_rough = rng.random() < rough_share
     counts = (0, 1, 2, 4) if is_rough else (0, 0, 0, 0, 1, 2)
     before = rng.choices(FILLERS, k=rng.choice(counts))
@@ -105,7 +121,7 @@ def _moment_s(rng: random.Random) -> float:
 
 
 def _framed(rng: random.Random, request: Request, shared: Mapping[str, str]) -> tuple[bytes, bytes]:
-    """Return a request's head and body, in one of the ways that HTTP/1.1 has to send them."""
+    """Encode a request as its head and its body, in a randomly chosen one of the framings that HTTP/1.1 allows."""
     headers = {"Host": "localhost", **shared, **request.headers}
     body = request.body
     if body and rng.random() < 0.35:
@@ -122,13 +138,15 @@ def _framed(rng: random.Random, request: Request, shared: Mapping[str, str]) -> 
 
 
 class Conversation:
-    """Carries a script out. ``reply`` is that to the request that counts, if it came."""
+    """Runs a ``Script`` on one connection. ``reply`` is the reply to the request that the history records, if it
+    arrived.
+    """
 
     def __init__(self, script: Script) -> None:
         self._script = script
         self.reply: Reply | None = None
         self.may_arrive = script.is_whole
-        """Whether the node may have got the request, or may get it yet."""
+        """Whether the node may have received the request, or may still receive it."""
 
     async def run(self, address: str, tls: ssl.SSLContext | None, connect_s: float, reply_s: float) -> None:
         """Connect and follow the script. ``connect_s`` and ``reply_s`` limit the two waits."""

@@ -1,1 +1,3 @@
-"""Systems under test whose nodes are real processes of a supervisor: dkv, and any store with an adapter."""
+"""Systems under test whose nodes are real processes, run by the testbed's supervisor: dkv, and any store with an
+adapter.
+"""

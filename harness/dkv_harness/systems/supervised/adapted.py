@@ -93,15 +93,17 @@ def lay_out(
 def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Ability]:
     """Return the classes of faults that the adapter declares.
 
-    CUT is left out without the kernel's network (a namespace for each node), since nothing else can cut these links.
+    CUT is left out unless each node has its own kernel network namespace (``has_kernel``), since nothing else can cut
+    the links of such a system.
     """
     return adapter.abilities if has_kernel else adapter.abilities - {Ability.CUT}
 
 
 def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
-    """Return the further classes of faults that the testbed can inject without support from the system.
+    """Return the further classes of faults that the testbed can inject on request, without support from the system.
 
-    Each also needs its tool on this machine. Disk faults end nodes, so they need a system that may be killed.
+    Each class also needs its tool to be installed on this machine. Disk faults can make nodes exit, so they are
+    included only if the system's nodes may be killed.
     """
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
     links = {Ability.SHAPE, Ability.CLIENTS, Ability.RESET} if Ability.CUT in adapter.abilities else set()
@@ -190,7 +192,9 @@ class AdaptedSystem(Supervised):
         return Place(place.host, (*place.entry, *clock))
 
     async def wait_serving(self, deadline: AwakeDeadline, *, is_new: bool) -> None:
-        """Wait as ``start`` does, for the nodes in ``layout``, which another supervisor has launched."""
+        """Wait until the nodes in ``layout`` serve, as ``start`` does. This is for nodes that another supervisor
+        launched.
+        """
         if is_new:
             await self._wait_complete(self._lacking_setup, deadline)
         await self._wait_complete(self._lacking, deadline)
@@ -248,7 +252,7 @@ class AdaptedSystem(Supervised):
         """Handle a node that may have exited because of damaged files, and return whether it had exited.
 
         Adapters cannot replace a node. So a node that has not answered since the damage gets its old files back and is
-        restarted. Any other is written off: it no longer counts as a member.
+        restarted. A node that has answered since then is given up, and no longer counts as a member.
         """
         async with self._on_files:
             if not await self._exited_on_damage(name):
@@ -281,10 +285,10 @@ class AdaptedSystem(Supervised):
             telling.cancel()
 
     async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
-        """Report every SAY_EVERY_S what the start is waiting for.
+        """Report every SAY_EVERY_S what the cluster's start is waiting for.
 
-        This loop also keeps reading ``deadline``. If it went unread during an attempt of several seconds, it would
-        conclude that the machine was suspended, and not count that time.
+        This loop also reads ``deadline`` regularly. If the deadline were not read during an attempt of several seconds,
+        it would conclude that the machine was suspended, and would not count that time.
         """
         due_s = time.monotonic() + SAY_EVERY_S
         while not deadline.is_over:

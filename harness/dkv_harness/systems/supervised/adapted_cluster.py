@@ -100,7 +100,7 @@ class AdaptedCluster(Cluster):
         return "" if command.needs in (None, *abilities) else f"the adapter of {name} allows no signals"
 
     def lacks_fault_ports(self) -> bool:
-        """Another system has none, and its faults are healed without them."""
+        """Return False. Only dkv's nodes have fault ports, and the faults of other systems are healed without them."""
         return False
 
     def status(self, name: str) -> NodeStatus | None:

@@ -43,7 +43,7 @@ LOG_BYTES_MAX = 256 << 20
 
 
 class OperatedNetwork:
-    """The ``interfaces.Network`` whose changes an operator carries out."""
+    """An ``interfaces.Network`` that applies its changes, such as cut links, through the cluster's operator object."""
 
     def __init__(self, operator: Operator) -> None:
         self._operator = operator
@@ -63,7 +63,10 @@ class OperatedNetwork:
             await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
 
     async def end_thread(self) -> None:
-        """End the thread until the next change. While it lives, a test that imports Locust would hang in gevent."""
+        """Shut down the thread that applies network changes. The next change starts a new one.
+
+        While that thread is alive, a test that imports Locust would hang in gevent.
+        """
         thread, self._thread = self._thread, None
         if thread is not None:
             await asyncio.to_thread(thread.shutdown)
@@ -80,7 +83,9 @@ class Supervised:
     """
 
     disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
-    """The disk faults that may make a node exit, each with what ``arm`` is told."""
+    """The disk faults that may make a node exit. Each maps to the value for ``arm`` that marks such an exit as
+    expected.
+    """
 
     def __init__(self, run_dir: RunDir, spec: ClusterSpec, sign: Sign, exits: Exits = crashes.DKV_EXITS) -> None:
         self.run_dir = run_dir
@@ -129,7 +134,7 @@ class Supervised:
             await self._start(names)
 
     async def pause(self, names: Sequence[str]) -> None:
-        """Send SIGSTOP, and wait until the nodes are paused. One in the middle of an fsync takes a little longer."""
+        """Send SIGSTOP, and wait until the nodes are paused. A node in the middle of an fsync takes a little longer."""
         await asyncio.to_thread(self.operator.pause, names)
 
     async def resume(self, names: Sequence[str]) -> None:
@@ -144,7 +149,10 @@ class Supervised:
         return {node["name"]: node["throttled_s"] for node in await self.refresh() if node["slow_cpu_share"] < 1}
 
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
-        """Give a node's disk exactly these faults. The node is armed first, so that an exit they cause is no crash."""
+        """Set a node's disk faults to exactly ``faults``.
+
+        ``arm`` is called first, so that an exit which these faults cause does not count as a crash.
+        """
         for key, by in self.disk_exits.items():
             if faults.get(key):
                 self.arm(name, by)
@@ -210,7 +218,9 @@ class Supervised:
         await asyncio.to_thread(self.operator.set_disks, [*self._mounts], {})
 
     def _on_disk(self, number: int, place: Place) -> Place:
-        """Return ``place``, plus the command prefixes of ``spec`` and of the node's FUSE disk. Raises Refused."""
+        """Return ``place`` with the command prefixes of ``spec`` and of the node's FUSE disk appended. Raises
+        Refused.
+        """
         place = Place(place.host, (*place.entry, *self.spec.entry))
         if not self.spec.fuse:
             return place
@@ -274,7 +284,10 @@ class Supervised:
         return facts
 
     async def _processes(self) -> Survey:
-        """Return a survey of the processes alone. Without a supervisor, all are dead."""
+        """Return the cluster's status with only the state of each process, without querying the nodes.
+
+        If the supervisor does not answer, all nodes are reported as dead.
+        """
         try:
             return Survey(tuple(map(process_of, await self.refresh())))
         except HarnessError:

@@ -52,12 +52,16 @@ from dkv_harness.systems.clients.dkv_pipeline import DkvPipeliner
 from dkv_harness.systems.supervised.base import Supervised
 
 CHANGE_S = 15.0
-"""The timeout of a membership change. It is half the command line's, because a chaos run cannot wait that long."""
+"""The timeout of a membership change. It is half the timeout of the command line, since a chaos run cannot wait so
+long.
+"""
 
 MOVE_S = 5.0
-"""The timeout of a request to move shards. A move that other faults delay for longer goes on, but is not awaited."""
+"""The timeout of a request to move shards. A move that faults delay for longer continues, but is no longer awaited."""
 ASKED_S = 2.0
-"""The timeout of a request that is aimed at one particular node. The node has done what it can long before that."""
+"""The timeout of a request that is sent to one specific node. If the node can act on it at all, it does so
+much sooner.
+"""
 
 
 class DkvSystem(Supervised):
@@ -71,7 +75,10 @@ class DkvSystem(Supervised):
     abilities = frozenset(Ability)
     checks_files = True
     disk_exits: Mapping[str, str] = {"io_error": "disk", "full": "full"}
-    """On a full disk a serving node waits for free space, but a starting one exits."""
+    """The disk faults that may make a dkv node exit, as in ``Supervised.disk_exits``.
+
+    On a full disk, a serving node waits for free space, but a starting node exits.
+    """
 
     def __init__(self, run_dir: RunDir, spec: ClusterSpec, *, kernel: KernelNetwork | None = None) -> None:
         super().__init__(run_dir, spec, crashes.dkv_sign)
@@ -139,7 +146,10 @@ class DkvSystem(Supervised):
         return roster
 
     def client(self, timeout_s: float, make: MakeClient | None = None) -> DkvClient:
-        """Return a client of all nodes, in an order of its own. ``make`` overrides the workload's kind of client."""
+        """Return a client that knows all nodes, in an order that differs from client to client.
+
+        ``make`` is a factory that overrides the workload's kind of client.
+        """
         return (make or self.make_client)(self._rest_addresses(), timeout_s, self._name_at, self.user)
 
     def default_clients(self) -> DefaultClients:
@@ -358,16 +368,21 @@ class DkvSystem(Supervised):
         await self.refresh()
 
     async def ask_leave(self, name: str, within_s: float) -> None:
-        """Like ``ask_removal``, but ask the node itself."""
+        """Ask the node ``name`` to leave the cluster, and give it ``within_s`` for that. It may be cut off from the
+        others.
+        """
         self.arm(name, crashes.LEAVING)
         await self._ask_for_change(name, "POST", "/leave", None, within_s)
 
     async def ask_transfer(self, at: str, name: str, within_s: float) -> None:
-        """Like ``ask_removal``, but ask for ``name`` to lead."""
+        """Ask the node ``at``, which may be cut off from all others, to transfer the leadership to ``name``."""
         await self._ask_for_change(at, "POST", "/leader", {"target": name}, within_s)
 
     async def _ask_for_change(self, at: str, method: str, path: str, body: Any, within_s: float | None) -> int:
-        """Return the reply's HTTP status, or 0 without a reply."""
+        """Send a request for a membership or leadership change to the node ``at``.
+
+        Return the reply's HTTP status, or 0 if there was no reply.
+        """
         headers = {} if within_s is None else {"X-DKV-Timeout": f"{within_s:.3f}"}
         ask = partial(exchange, self._facts[at]["rest"], method, path, body, max(ASKED_S, within_s or 0.0), headers)
         with suppress(Unanswered):

@@ -22,7 +22,10 @@ SILENCE_S = 3.0
 A run's data is saved within a fraction of a second, so a node that is silent for longer is paused or cut off.
 """
 BACKUP_BYTES_MAX = 512 << 20
-"""The size limit of a backup, which is held in memory until complete. The longest run's has some tens of megabytes."""
+"""The size limit of a backup, which is held in memory until it is complete.
+
+The backup of the longest run has some tens of megabytes.
+"""
 
 
 class DkvBackups:

@@ -1,7 +1,9 @@
 """Model-based tests of dkv's guarantees during a chaos run. ``workload.Owners`` is the entry point.
 
-An *owner* is the only writer of a prefix, so a plain ``model`` predicts its answers without a search. ``scripts`` check
-what is not a key: locks, access tokens, the Python clients, and a restored cluster.
+An *owner* is a client that is the only writer of a key prefix, so a simple ``model`` can predict its answers without a
+search. ``scripts`` check the features other than keys: locks, access tokens, the Python clients, and a restored
+cluster.
 
-Invariant: only answers are judged. A timeout or an outage proves nothing, so a starved machine only checks less.
+Invariant: only answers are checked. A timeout or an outage is never a violation, so an overloaded machine only leads to
+fewer checks.
 """

@@ -1,4 +1,4 @@
-"""A ``Caller`` sends single HTTP requests to chosen nodes. It repeats nothing, so that every answer can be judged."""
+"""A ``Caller`` sends single HTTP requests to chosen nodes. It never retries, so that every answer can be checked."""
 
 from __future__ import annotations
 
@@ -18,9 +18,12 @@ from dkv_harness.runtime.awake_clock import steady_s
 from dkv_harness.workloads.owners.wire import Response, with_headers
 
 TIMEOUT_S = 1.5
-"""The usual wait for a reply. It outlasts an election, and leaves most of a partition for the other nodes."""
+"""The default timeout for a reply.
+
+It is longer than an election, but leaves most of a partition's duration for requests to the other nodes.
+"""
 AVOIDED_S = 1.5
-"""For this long after a failure, a node is asked only by name."""
+"""For this long after a request to a node has failed, that node is not chosen at random, but only if it is named."""
 READ_BYTES = 256 * 1024
 NOT_SENT = Response(0, {"code": "NOT_SENT", "outcome": "not_applied"})
 NO_REPLY = Response(0, {"code": "NO_REPLY", "outcome": "unknown"})
@@ -47,19 +50,24 @@ class Caller:
         return names
 
     def node(self) -> str:
-        """Draw a node that has not just failed, or else take the one that failed first."""
+        """Choose a random node that has not failed recently. If all have, choose the one whose failure is oldest."""
         now_s = steady_s()
         return min(self.nodes(), key=lambda name: max(now_s, self._avoided_until_s[name]))
 
     def identified(self, request: Request) -> Request:
-        """Return the request with a new idempotency id and its mark."""
+        """Return the request with a new ``Idempotency-Key`` header, and the latest ``X-DKV-Mark`` that a node has
+        returned.
+        """
         headers = {"Idempotency-Key": random_id()}
         if self._mark:
             headers["X-DKV-Mark"] = str(self._mark)
         return with_headers(request, headers)
 
     async def send(self, request: Request, node: str, timeout_s: float) -> tuple[str, Response]:
-        """Have a node forward or redirect the request, as drawn. Return the node that was asked last, and its reply."""
+        """Send a request to ``node``, choosing at random whether the node should forward it or answer with a redirect.
+
+        One redirect is followed. Return the node that was asked last, and its reply.
+        """
         path = request.path
         if self._rng.random() < 0.5:
             path += f"{'&' if '?' in path else '?'}forward={self._rng.choice('011')}"
@@ -116,7 +124,10 @@ class Caller:
 
 
 def _is_watch(head: Reply | None) -> bool:
-    """Whether a node has accepted a watch. That reply has no end, so its head is the answer."""
+    """Whether a reply's head shows that the node has accepted a watch.
+
+    The body of such a reply never ends, so the head alone counts as the answer.
+    """
     return head is not None and "event-stream" in head.headers.get("content-type", "")
 
 

@@ -1,4 +1,7 @@
-"""Draws an owner's keys and writes. Conditions and bounds lie at or beside the true values, where mistakes show."""
+"""Generates random keys and writes for an owner, the only writer of a key prefix.
+
+Conditions and bounds are chosen at or next to the true values, where bugs are most likely to show.
+"""
 
 from __future__ import annotations
 
@@ -18,24 +21,37 @@ BUSY_NAMES = (
     *("a", "a/", "a/1", "a/10", "a/x/1", "a/x/2", "a0", "a/\U0010ffff", "a/\uffee", "é ?%+"),
     *(f"{BYTES}1", f"{BYTES}2", f"{NUMBERS}1", f"{NUMBERS}2"),
 )
-"""The keys of most writes. They lie on both sides of the ends of prefixes, and some need escaping."""
+"""The key names that most writes use. They lie just inside and outside the bounds of prefixes, and some need
+escaping.
+"""
 RESTING_KEYS = 40
-"""These are written seldom, so they live to expire, and to pass through snapshots and restarts."""
+"""The number of keys that are rarely written, so that they last long enough to expire, and to see snapshots and
+restarts.
+"""
 FOLDERS = ("a", "a/", "a/1", "a/x/", BYTES, NUMBERS)
 SHORT_TTLS_S = (0.05, 0.3, 0.8, 1.5)
 TTLS_S = (*SHORT_TTLS_S, 600.0, 3600.0)
 ODD_NUMBERS = ("0", "-1", "41", "007", "1.5", str(COUNTERS[0]), str(COUNTERS[-1]))
 BULK_KEYS = (600, 1200, 1200, 2500, 2500, 10_500)
-"""A node moves 400 keys at once, deletes 500, lists or expires 1,000, and examines 10,000 for a page."""
+"""The choices for the number of keys in a bulk folder, which are meant to exceed a node's internal batch sizes.
+
+A node moves 400 keys at once, deletes 500, lists or expires 1,000, and examines 10,000 for a page.
+"""
 BATCH_KEYS = 1000
 LARGE_VALUES_BYTES = (7_000, 70_000, 400_000, 400_000, 400_000)
-"""A write counts as large from 6 KB, an upload from 64 KiB, and a page ends after 1 MiB."""
+"""The choices for the size of a large value, which are meant to cross a node's size thresholds.
+
+A write counts as large from 6 KB, an upload from 64 KiB, and a page ends after 1 MiB.
+"""
 BETWEEN_BULKS = 25
-"""The ordinary writes after the bulk was filled, and after it was deleted."""
+"""The number of ordinary writes after the large folder of bulk keys was filled, and again after it was deleted."""
 
 
 class Drawing:
-    """Draws for the owner of ``prefix``. With ``has_bulk``, it fills and deletes a large folder again and again."""
+    """Generates random keys and writes for the owner of ``prefix``, which is the only client that writes under it.
+
+    With ``has_bulk``, it repeatedly fills and deletes a large folder.
+    """
 
     def __init__(self, rng: random.Random, timeline: Timeline, prefix: str, *, has_bulk: bool = False) -> None:
         self._rng = rng
@@ -46,7 +62,9 @@ class Drawing:
         self._numbers = itertools.count()
 
     def writes(self) -> Iterator[Write]:
-        """Yield writes without end. Each is drawn for the state that the timeline has by then."""
+        """Yield random writes without end. Each is generated from the state that the owner's keys have at
+        that moment.
+        """
         while not self._has_bulk:
             yield self._write()
         while True:
@@ -67,7 +85,7 @@ class Drawing:
         return self._prefix + rng.choice(BUSY_NAMES)
 
     def keys(self) -> list[str]:
-        """Draw a few different keys. More than eight make a large request."""
+        """Choose a few different keys at random. A request with more than eight keys counts as large."""
         return [*dict.fromkeys(self.key() for _ in range(self._rng.choice((1, 2, 3, 4, 16))))]
 
     def folder(self) -> str:

@@ -1,4 +1,7 @@
-"""An ``Owner`` is the only writer of a prefix. Beside its writes it reads, waits, watches, and repeats old writes."""
+"""An ``Owner`` is a test client that is the only writer of a key prefix.
+
+While it writes, it also reads, waits for and watches its keys, and resends old writes.
+"""
 
 from __future__ import annotations
 
@@ -22,28 +25,42 @@ from dkv_harness.workloads.owners.writer import Unsettled, Writer
 
 CHANGES_MAX = 100_000
 WRITES_MAX = 3000
-"""An owner ends after this many writes or changes, since its timeline keeps them all."""
+"""An owner stops after WRITES_MAX writes or CHANGES_MAX changed keys, since its timeline keeps all of them in
+memory.
+"""
 BRIEF_WATCH_S = 3.0
 LAST_READS_S = 10.0
-"""How long the keys are read at the end, while some have yet to expire. That is enough to prove one overdue."""
+"""The maximum time for which an owner keeps reading its keys at the end, while some have yet to expire.
+
+That is long enough to prove that an expiry is overdue.
+"""
 SILENCE_S = 30.0
-"""How long a watch that is behind may be silent in a healed cluster. Its client leaves a dead stream after 9 s."""
+"""How long a watch with undelivered changes may stay silent in a healed cluster before that is a violation.
+
+dkv's client gives up a dead stream after 9 s.
+"""
 POLL_S = 0.1
 
 
 class Watch(Enum):
-    """The watches of an owner."""
+    """The kinds of watch that an owner keeps on its own keys."""
 
     STEADY = auto()
-    """Of the whole prefix, all the time."""
+    """A watch on the owner's whole prefix that is read all the time."""
     BRIEF = auto()
-    """Of another key or folder every BRIEF_WATCH_S."""
+    """A short watch on one key or folder, which is replaced by another every BRIEF_WATCH_S."""
     LATE = auto()
-    """Of the whole prefix, but read only at the end, from a history that has been through restarts and snapshots."""
+    """A watch on the owner's whole prefix that is read only at the end of the run.
+
+    Its events then come from a history that has been through restarts and snapshots.
+    """
 
 
 class Owner:
-    """Owns the session's prefix. ``client`` is for its watches."""
+    """The only writer of the session's key prefix. It checks every answer against a model of its keys.
+
+    ``client`` is used for its watches.
+    """
 
     def __init__(self, session: Session, client: AsyncClient, *, has_ids: bool, has_bulk: bool) -> None:
         shared = session.shared
@@ -60,9 +77,10 @@ class Owner:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self, ended: asyncio.Event, healed: asyncio.Event) -> None:
-        """Work until the load has ``ended``, and check the last state once the cluster has ``healed``.
+        """Work until the load has ``ended``, and check the final state once the cluster has ``healed``.
 
-        It returns early after a violation, a write that cannot be settled, or the most writes.
+        It returns early after a violation, after a write whose outcome stays unknown, or after the maximum number of
+        writes.
         """
         with self.session.reporting():
             async with self._group:
@@ -142,7 +160,10 @@ class Owner:
         return False
 
     async def _wait_caught_up(self, watcher: Watcher) -> None:
-        """Wait until the watcher has heard all. Silence is counted in polls, in case the testbed is suspended."""
+        """Wait until the watcher has received all changes. Raises ``Broken`` if it stays silent for too long.
+
+        The silence is measured by counting polls, so that time in which the testbed was suspended does not count.
+        """
         silent_s = 0.0
         while watcher.is_open and (lacking := watcher.mirror.lacks(self._clock())):
             template = "a watch has been silent for {:g} s in a healed cluster, and has not told {}"

@@ -1,4 +1,7 @@
-"""The ``Pace`` of owners and scripts, which give way to the plan's clients on a machine that is too busy for both."""
+"""``Pace`` sets the pauses of the model-based tests (owners and scripts).
+
+On a machine that is too busy for both, these tests slow down in favour of the chaos plan's clients.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,21 @@ from dkv_harness.runtime.awake_clock import steady_s
 
 PLANNED_PER_PAUSE = 3.0
 PAUSE_S = (0.025, 0.5)
-"""A pause is the time of PLANNED_PER_PAUSE operations of the plan, within these bounds."""
+"""The minimum and maximum length of a pause.
+
+Within these bounds, a pause lasts at least as long as PLANNED_PER_PAUSE operations of the plan.
+"""
 LAGS_PER_PAUSE = 5
-"""A pause is also this many times as long as the event loop wakes a task late. That tells load, and not faults."""
+"""A pause also lasts at least this many times the mean delay with which the event loop wakes a task.
+
+That delay reflects the machine's load, and is not affected by the injected faults.
+"""
 NEWEST_FRACTION = 0.1
-"""The weight of the newest lag in the average."""
+"""The weight of the newest measurement in the moving average of the event loop's delay."""
 
 
 class Pace:
-    """Makes the pauses of all sessions. ``rate`` is the plan's."""
+    """Performs the pauses between requests for all owners and scripts. ``rate`` is the plan's operations per second."""
 
     def __init__(self, rate: float) -> None:
         self._least_s = max(PLANNED_PER_PAUSE / rate, PAUSE_S[0])

@@ -18,16 +18,22 @@ from dkv_harness.workloads.owners.wire import Json, Response, command_json, item
 
 FRESHNESS_S = 0.2
 UNCONFIRMED_S = 2.0
-"""What a read may be older than its ``freshness``. Without a leader, a node goes by when it heard a message."""
+"""The tolerance by which a read may be older than its ``freshness`` parameter allows.
+
+Without a leader, a node estimates its freshness from when it last received a message.
+"""
 STRONG = {"level": "strong"}
 WAIT_S = 0.4
 PAGE_KEYS = 1000
 PAGES_MAX = 20
-"""A scan is left after this many pages. An owner's keys fill fewer, unless ``limit`` is small."""
+"""A scan is abandoned after this many pages. An owner's keys need fewer pages, unless ``limit`` is small."""
 
 
 class Level(NamedTuple):
-    """A read level as it is sent. ``promise`` says that the answer is no older than ``since_s``."""
+    """A read consistency level, with the query parameters and headers that request it.
+
+    ``promise`` is the guarantee by which the answer must be no older than ``since_s``.
+    """
 
     promise: Promise
     since_s: float
@@ -36,7 +42,7 @@ class Level(NamedTuple):
 
 
 class Reader:
-    """Sends reads, and has those judged that are answered. Its methods raise ``Broken``."""
+    """Sends reads of an owner's keys, and checks each answer against the model. Its methods raise ``Broken``."""
 
     def __init__(self, session: Session, timeline: Timeline, drawing: Drawing) -> None:
         self._session = session
@@ -67,7 +73,10 @@ class Reader:
         self._judge(judge_items, self._window(level), {key: item})
 
     async def scan_strongly(self, folder: str = "") -> bool:
-        """Read keys through the log, which times their expiry. Return whether that was answered."""
+        """Scan keys with a strong read, which goes through the log and so can prove that an expiry is late.
+
+        Return whether the scan was answered.
+        """
         level = Level(Promise.READS, self._clock(), STRONG)
         return await self._scan(level, PAGES_MAX, {"prefix": self._session.prefix + folder})
 
@@ -142,7 +151,9 @@ class Reader:
         return is_complete
 
     async def pages(self, level: Level, pages_max: int, query: Json) -> tuple[list[Json], list[Note]]:
-        """Fetch a scan's pages, each at any node, until one fails. Also return the note of each page."""
+        """Fetch a scan's pages, each from a random node, until one fails. Return the pages, and the ``Note`` of each
+        request.
+        """
         pages: list[Json] = []
         notes: list[Note] = []
         limit = query.get("limit", PAGE_KEYS)
@@ -179,7 +190,9 @@ class Reader:
         return self._rng.choices(levels, (9, 2, 1, 1, 3, 3))[0]
 
     def _window(self, level: Level, *, until_s: float = math.inf, is_one_state: bool = True) -> Window:
-        """Return the window of a read that has just been answered."""
+        """Return the time range from which the result of a read that was just answered must come, given its
+        ``level``.
+        """
         shared = self._session.shared
         now_s = self._clock()
         if level.promise is Promise.FRESHNESS and now_s >= min(shared.clocks_right_until_s, shared.links_quick_until_s):
@@ -192,7 +205,10 @@ class Reader:
         return await self._session.send_valid(request("GET", path, headers=level.headers, **level.query, **query), node)
 
     def _judge(self, judge: Callable[..., None], *arguments: object, notes: Sequence[Note] = ()) -> None:
-        """Judge a read once no write is open. ``notes`` are those of its requests, by default the latest one."""
+        """Check a read with ``judge``, as soon as no write is in progress.
+
+        ``notes`` record the read's requests, as evidence for a violation. The default is the session's latest request.
+        """
         evidence = notes or [self._session.latest]
 
         def judge_with_evidence() -> None:

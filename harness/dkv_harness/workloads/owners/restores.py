@@ -1,4 +1,4 @@
-"""Holds a cluster that was restored from a backup to what the manual says the new cluster has."""
+"""Checks that a cluster which was restored from a backup has what the manual promises for such a cluster."""
 
 from __future__ import annotations
 
@@ -17,16 +17,18 @@ from dkv_harness.workloads.owners.writer import repeat
 
 REVISION_GAP = 10**9
 LOCK_TTL_S = 10**6
-"""Longer than any run, also on a fast clock."""
+"""The TTL of the lock that is taken before the backups. It outlasts any run, even if a node's clock runs fast."""
 REPEATED_WRITES = 10
 SCANS_MAX = 20
 SCAN_PAUSE_S = 0.2
-"""A scan that fails is begun again, since a starved machine may let a page time out."""
+"""The pause before a failed scan is started again. A page may time out just because the machine is overloaded."""
 
 
 @dataclass(frozen=True)
 class Original:
-    """What a client had of the original cluster before any backup: a lock, a cursor, and the cluster's id."""
+    """What a client obtained from the original cluster before any backup: a lock, a scan cursor, and the
+    cluster's id.
+    """
 
     lock_path: str
     fencing_token: int
@@ -35,7 +37,7 @@ class Original:
 
     @classmethod
     async def meet(cls, session: Session) -> Original | None:
-        """Take the lock and the cursor. Returns None if the cluster does not answer."""
+        """Take a lock and a scan cursor from the original cluster. Return None if the cluster does not answer."""
         path = f"/v1/locks/{session.prefix}lock"
         page = await session.send(request("GET", "/v1/kv", prefix=session.prefix))
         grant = await session.send(request("PUT", path, id="ann", ttl=LOCK_TTL_S))
@@ -47,7 +49,10 @@ class Original:
         await session.send(request("DELETE", self.lock_path, id="ann"))
 
     async def check(self, restored: Session, old_revision: int) -> None:
-        """Judge the restored cluster, whose backup has ``old_revision``. Raises ``Broken``."""
+        """Check how the restored cluster treats the original cluster's lock, cursor and id. Raises ``Broken``.
+
+        ``old_revision`` is a revision that the backup contains.
+        """
         expect = restored.shared.tally.expect
         lock = await restored.send(request("GET", self.lock_path))
         if lock.status in (200, 401):  # The caller's access token is one of the original cluster.
@@ -73,7 +78,10 @@ class Original:
 
 
 async def check_keys(owner: Owner, restored: Session, began_s: float, ended_s: float) -> int:
-    """Judge an owner's keys and ids in a backup of that time. Return their greatest revision. Raises ``Broken``."""
+    """Check an owner's keys and idempotency ids in a cluster restored from a backup. Raises ``Broken``.
+
+    The backup was taken between ``began_s`` and ``ended_s``. Return the highest revision of the keys.
+    """
     reader = Reader(restored, owner.timeline, owner.drawing)
     listing = await _whole_listing(reader, Level(Promise.RESTORE, began_s), owner.session.prefix)
     judge_listing(owner.timeline, Window(Promise.RESTORE, began_s, ended_s, restored.shared.clock()), listing)
@@ -84,7 +92,10 @@ async def check_keys(owner: Owner, restored: Session, began_s: float, ended_s: f
 
 
 async def _whole_listing(reader: Reader, level: Level, prefix: str) -> Listing:
-    """Raises ``HarnessError`` if no scan comes to its end, so that keys which nobody has seen do not pass."""
+    """Scan all keys under ``prefix``, and start again if a scan fails.
+
+    Raises ``HarnessError`` if no scan completes, so that the check cannot pass without having seen the keys.
+    """
     query = {"prefix": prefix}
     for _ in range(SCANS_MAX):
         pages, _notes = await reader.pages(level, PAGES_MAX, query)

@@ -17,9 +17,12 @@ from dkv_harness.workloads.owners.pace import Pace
 from dkv_harness.workloads.owners.wire import Response
 
 KEPT_OPERATIONS = 400
-"""Some seconds of an owner's work, from which a report picks."""
+"""The number of recent operations that a session keeps, from which a violation's report selects.
+
+That is a few seconds of an owner's work.
+"""
 TEXT_CHARS_MAX = 2500
-"""Only the batches and pages of thousands of keys are longer."""
+"""The maximum length of a recorded request or response. Only batches and pages with thousands of keys are longer."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,7 +31,10 @@ class Shared:
 
     caller: Caller
     clock: Callable[[], float]
-    """The seconds since the load began. Unlike the run's clock it never stands still, since the nodes' do not."""
+    """Returns the seconds since the load began.
+
+    Unlike the run's clock, it keeps running while the testbed is suspended, because the nodes' clocks do too.
+    """
     tally: Tally
     report: Callable[[Broken, str, list[str]], None]
     """Takes a violation, with its key or prefix, and the last operations."""
@@ -36,7 +42,11 @@ class Shared:
     is_sharded: bool
     clocks_right_until_s: float
     links_quick_until_s: float
-    """When the first fault may begin that makes a monotonic clock wrong, and the first that delays messages."""
+    """The earliest times at which the plan's faults may affect timing.
+
+    ``clocks_right_until_s`` is for the first fault that changes a monotonic clock, and ``links_quick_until_s`` for the
+    first that delays messages.
+    """
 
 
 @dataclass
@@ -50,7 +60,9 @@ class Session:
 
     @property
     def latest(self) -> Note:
-        """The note of the request that has just returned. Take it before the next ``await``."""
+        """The ``Note`` of the request that has just returned. Read it before the next ``await``, when another may be
+        added.
+        """
         return self._notes[-1]
 
     async def send(self, request: Request, node: str = "", timeout_s: float = TIMEOUT_S) -> Response:
@@ -62,7 +74,7 @@ class Session:
         return response
 
     async def send_valid(self, request: Request, node: str = "", timeout_s: float = TIMEOUT_S) -> Response:
-        """Send a request that the manual allows. Raises ``Broken`` if a node calls it wrong."""
+        """Send a request that is valid according to the manual. Raises ``Broken`` if a node rejects it as invalid."""
         response = await self.send(request, node, timeout_s)
         if response.status:
             is_accepted = response.code not in ("BAD_REQUEST", "ID_REUSED")
@@ -77,7 +89,7 @@ class Session:
 
     @contextmanager
     def reporting(self) -> Iterator[None]:
-        """End the block at a broken promise, and report it."""
+        """Catch a ``Broken`` exception (a violated guarantee) from the block, and report it as a violation."""
         try:
             yield
         except* Broken as group:
@@ -87,7 +99,9 @@ class Session:
             self.shared.report(broken, key, shown([*self._notes], broken.evidence, key, self.prefix))
 
     def key_in(self, sentence: str) -> str:
-        """Return the first of the session's keys that a sentence quotes by ``repr``, or else the prefix."""
+        """Return the first of the session's keys that a message quotes in ``repr`` form, or else the
+        session's prefix.
+        """
         quoted = sentence.partition(f"'{self.prefix}")[2].partition("'")[0]
         return self.prefix + quoted.encode("ascii", "backslashreplace").decode("unicode_escape", "ignore")
 

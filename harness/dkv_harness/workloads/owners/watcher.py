@@ -1,4 +1,7 @@
-"""A ``Watcher`` follows an owner's keys through dkv's client. It dawdles, and resumes after any event at any node."""
+"""A ``Watcher`` watches an owner's keys through dkv's client, and has each event checked.
+
+It deliberately reads slowly at times, and reconnects after a random event at a random node.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,12 @@ from dkv_harness.workloads.owners.wire import request
 OPEN_S = 0.5
 """The timeout for opening a watch. It is short, because the owner's writes wait for it."""
 EVENTS_AT_A_NODE = (1, 3, 10, 30, 100, 700)
-"""The choices for how many events a watcher takes before it resumes. Many of these ends fall within one write."""
+"""The choices for how many events a watcher reads before it closes its stream and resumes from its cursor.
+
+Many of these interruptions fall between two events of one write.
+"""
 DAWDLES_S = (0.0, 0.0, 0.0, 0.0, 0.3, 2.0)
-"""The choices for how long it leaves a stream unread, and for how long it then stays away."""
+"""The choices for how long a watcher leaves its stream unread, and for how long it waits before it reconnects."""
 KEPT_EVENTS = 1000
 SHOWN_EVENTS = 4
 SHOWN_RESUMES = 3
@@ -32,9 +38,10 @@ SHOWN_RESUMES = 3
 
 
 class Watcher:
-    """Watches ``name``, a prefix unless ``is_key``. No write may be sent from its creation until ``open`` returns.
+    """Watches the key ``name`` if ``is_key`` is true, and otherwise the prefix ``name``.
 
-    ``kind`` distinguishes an owner's watches in a report.
+    No write may be sent between its creation and the return of ``open``. ``kind`` distinguishes an owner's watches in a
+    report.
     """
 
     def __init__(
@@ -44,7 +51,7 @@ class Watcher:
         self.is_open = False
         self.heard_s = 0.0
         self.hurries = False
-        """Once set, it neither dawdles nor resumes."""
+        """Once this is set, the watcher stops its deliberate delays and reconnections, so that it catches up fast."""
         self._session = session
         self._timeline = timeline
         self._name = name
@@ -57,7 +64,10 @@ class Watcher:
         self._judged = deque[tuple[float, Change]](maxlen=KEPT_EVENTS)
 
     async def open(self, *, by_scan: bool) -> None:
-        """Begin at a scan's cursor, or without one. ``is_open`` says whether that has worked."""
+        """Open the watch: at the cursor of a new scan if ``by_scan`` is true, and otherwise without a cursor.
+
+        Afterwards, ``is_open`` says whether that succeeded.
+        """
         if by_scan:
             page = await self._session.send_valid(request("GET", "/v1/kv", prefix=self._name, limit=2), "", OPEN_S)
             if not page.code:
@@ -72,7 +82,9 @@ class Watcher:
             self.is_open = True
 
     async def follow(self, lasting_s: float | None) -> None:
-        """Have the events judged, for ``lasting_s`` or until an error such as ``COMPACTED``. Raises ``Broken``."""
+        """Read and check the watch's events, for ``lasting_s`` or until an error such as ``COMPACTED``. Raises
+        ``Broken``.
+        """
         try:
             async with asyncio.timeout(lasting_s):
                 await self._turn_page()
@@ -91,7 +103,9 @@ class Watcher:
 
     @contextmanager
     def explaining(self) -> Iterator[None]:
-        """Add the watch's last steps to a violation about its silence."""
+        """Add the watch's last steps as evidence to a ``Broken`` that the block raises because the watch
+        stayed silent.
+        """
         try:
             yield
         except Broken as broken:
@@ -99,7 +113,10 @@ class Watcher:
             raise
 
     async def _turn_page(self) -> None:
-        """Take the cursor of the scan's next page, which must deliver every change since the first page too."""
+        """Start the watch at the cursor of the scan's second page instead of the first, if there is a second page.
+
+        That cursor must also deliver every change since the first page.
+        """
         if self._next_page is not None:
             await self._session.pause(4)
             page = await self._session.send_valid(request("GET", "/v1/kv", token=self._next_page, limit=2))
@@ -113,7 +130,7 @@ class Watcher:
         self._start.append(self._note(f"starts at the cursor of {source}"))
 
     async def _take_events(self) -> str:
-        """Take some events, and return the cursor after them."""
+        """Read and check a random number of events, and return the cursor from which the watch resumes after them."""
         count = self._session.rng.choice(EVENTS_AT_A_NODE)
         change = await self._take_event()
         await self._dawdle()

@@ -1,4 +1,4 @@
-"""Turns an owner's writes into HTTP requests, in any of the forms that the manual has, and replies into answers."""
+"""Converts an owner's writes to HTTP requests, in any form that the manual allows, and parses replies into answers."""
 
 from __future__ import annotations
 
@@ -31,11 +31,14 @@ METHODS = {"set": "PUT", "renew": "PATCH", "delete": "DELETE"}
 RESULTS = frozenset(
     {"", "KEY_NOT_FOUND", "CAS_MISMATCH", "PRECONDITION_FAILED", "NOT_AN_INTEGER", "OUT_OF_RANGE", "ANSWER_LOST"}
 )
-"""The codes of a command that was carried out. Each repetition gets the same, so they end all doubt."""
+"""The result codes of a command that was executed.
+
+Every retry gets the same code, so such an answer settles the command's outcome.
+"""
 
 
 class Response(NamedTuple):
-    """A node's reply. Where none came, ``status`` is 0, and ``body`` has a ``code`` and an ``outcome`` all the same."""
+    """A node's reply. If none arrived, ``status`` is 0, and ``body`` still has a ``code`` and an ``outcome``."""
 
     status: int
     body: Any
@@ -112,7 +115,9 @@ def answer_in(response: Response, write: Write) -> Answer | None:
 
 
 def item_in(reply: Json, *, shows_ttl: bool) -> Item | None:
-    """Return what the reply to a get or a wait, or an item of a page, shows of its key."""
+    """Parse a key's ``Item`` from the reply to a get or a wait, or from an entry of a page. Return None if it is
+    absent.
+    """
     if not reply.get("revision"):
         return None
     ttl_s = reply.get("ttl")

@@ -1,4 +1,7 @@
-"""``Owners`` runs the owners and scripts of one chaos run, and gives their check."""
+"""``Owners`` runs the model-based tests of one chaos run, and reports their result as one check.
+
+The tests are owners, each the only writer of a key prefix, and short scripts.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +40,13 @@ NAME = OWNERS.check
 PREFIX = "owners/"
 TAGGED = "{tagged}"
 TAGGED_KEY = PREFIX + TAGGED
-"""A key in the slot that has all keys of one owner. Faults that move busy slots take it along."""
+"""A key in the slot that holds all keys of the owner whose prefix has a hash tag.
+
+Faults that move busy slots move this slot too.
+"""
 BULK_EVERY = 3
 BULK_RATE_MIN = 60.0
-"""One seed in so many has an owner with thousands of keys, unless the plan asks for little load."""
+"""One in BULK_EVERY seeds gets an owner with thousands of keys, if the plan's rate is at least BULK_RATE_MIN."""
 CLIENT_TIMEOUT_S = 3.0
 
 Steps = Callable[[Script], Awaitable[None]]
@@ -52,11 +58,13 @@ SCRIPTS: Sequence[Sequence[Steps]] = (
 )
 TOKEN_SCRIPTS = (tokens.rights, tokens.foreign_cursors, tokens.revocation)
 SHARD_SCRIPTS = (transactions.atomic_visibility,)
-"""The scripts of each row take turns, and the rows run side by side."""
+"""The lists of test scripts. The scripts within one list run one after the other, and the lists run concurrently."""
 
 
 class Role(NamedTuple):
-    """A kind of owner. When one ends early, the next of its kind begins under a new prefix."""
+    """A kind of owner (the only writer of a key prefix). If an owner ends early, a new one of its kind takes a new
+    prefix.
+    """
 
     name: str
     has_ids: bool = True
@@ -64,9 +72,10 @@ class Role(NamedTuple):
 
 
 class Owners(SideClient):
-    """The workload ``owners``.
+    """The workload ``owners``: model-based tests in which each client is the only writer of a key prefix.
 
-    ``clock`` is the run's. ``clocks_right_until_s`` is when the first fault of a monotonic clock may begin.
+    ``clock`` is the run's clock. ``clocks_right_until_s`` is the earliest time at which a fault may change a node's
+    monotonic clock.
     """
 
     def __init__(
@@ -101,7 +110,7 @@ class Owners(SideClient):
 
     @property
     def promises(self) -> dict[str, int]:
-        """How often each promise was put to the test."""
+        """How often each guarantee of dkv's manual was checked."""
         return {str(promise): self._shared.tally.counts[promise] for promise in Promise}
 
     def exercised(self) -> Exercised:
@@ -112,11 +121,16 @@ class Owners(SideClient):
         return [self.check()]
 
     async def prepare(self, context: RunContext) -> None:
-        """Do what must come before the first fault and backup."""
+        """Take the lock and the scan cursor that the checks of restored backups need, before the first fault and
+        backup.
+        """
         self._original = await Original.meet(self._session("original"))
 
     async def run(self, context: RunContext) -> None:
-        """Work for the plan's duration. The tasks belong to the run, since an open write outlasts the load."""
+        """Run the owners and scripts for the plan's duration.
+
+        Their tasks are created in the run's task group, since a write in progress may outlast the load.
+        """
         group = context.tasks
         self._origin_s = steady_s() - self._run_clock()
         self._tasks = [group.create_task(self._own(role)) for role in self._roles()]
@@ -135,7 +149,10 @@ class Owners(SideClient):
                 task.cancel()
 
     async def after_reads(self, context: RunContext) -> None:
-        """Check the last states in the healed cluster. Then delete them, since times to live keep its logs growing."""
+        """Check the final state of the owners' keys in the healed cluster, and then delete those keys.
+
+        They are deleted because keys with a TTL would keep the cluster's Raft logs growing.
+        """
         context.announce("checking the owners' keys")
         self._healed.set()
         await asyncio.wait(self._tasks)
@@ -152,7 +169,7 @@ class Owners(SideClient):
         self._shared.caller.close()
 
     async def check_restored(self, began_s: float, ended_s: float, restored: DkvSystem) -> None:
-        """Judge the cluster from a backup that was taken between these times of the run's clock."""
+        """Check a cluster that was restored from a backup, which was taken between these times of the run's clock."""
         ended_s += self._shared.clock() - self._run_clock()
         with closing(self._caller(restored)) as caller:
             session = replace(self._session("restored"), shared=replace(self._shared, caller=caller))
@@ -199,7 +216,7 @@ class Owners(SideClient):
                     await next(turns)(Script(session, cast))
 
     def _sessions(self, name: str) -> Iterator[Session]:
-        """Yield sessions with new prefixes, until the load ends or a promise is broken."""
+        """Yield sessions, each with a new key prefix, until the load ends or a violation is found."""
         for number in itertools.count(1):
             if self._ended.is_set() or self._violation is not None:
                 return
@@ -215,7 +232,10 @@ class Owners(SideClient):
         return random.Random(f"dkv-owners {self._plan.seed} {name}")
 
     def _report(self, broken: Broken, key: str, last_operations: list[str]) -> None:
-        """Keep the first violation. It is dated by its evidence, which may have waited seconds for an open write."""
+        """Record a violation, if it is the first.
+
+        Its time is that of its evidence, because the check may have waited for seconds for a write in progress.
+        """
         if self._violation is None:
             age_s = self._shared.clock() - broken.evidence[-1].ended_s if broken.evidence else 0.0
             self._violation = Check(
@@ -231,7 +251,7 @@ class Owners(SideClient):
 
 @asynccontextmanager
 async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
-    """Open the clients for a row of scripts."""
+    """Open the clients that one list of test scripts shares, and yield them as a ``Cast``."""
     addresses = [*system.addresses().values()]
     user = system.user
 
@@ -266,7 +286,10 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
 
 
 def _first_delay_s(plan: Plan) -> float:
-    """Return when the first fault may begin that lets a node hear old messages without a silence before them."""
+    """Return the earliest start of a fault in the plan that can delay messages.
+
+    Under such a fault, a node may receive old messages without any preceding silence that would warn it.
+    """
     starts_s = [math.inf]
     for fault in plan.faults:
         kind = KINDS[fault.kind]

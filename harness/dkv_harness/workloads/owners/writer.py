@@ -1,4 +1,7 @@
-"""A ``Writer`` sends an owner's writes one at a time, and settles each. Later it sends some of them again."""
+"""A ``Writer`` sends an owner's writes one at a time, and retries each until its outcome is known.
+
+Later it resends some of them, to check that they are not applied twice.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +19,33 @@ from dkv_harness.workloads.owners.session import Session
 from dkv_harness.workloads.owners.wire import Response, answer_in, request, request_for, with_headers
 
 HEDGED_FRACTION = 0.1
-"""The part of the writes that go to two nodes at once."""
+"""The fraction of the writes that are sent to two nodes at once."""
 HASTY_FRACTION = 0.05
-"""The part of the writes whose first attempt gives the node the shortest timeout, which often ends in doubt."""
+"""The fraction of the writes whose first attempt gives the node the minimum timeout.
+
+Such an attempt often ends with an unknown outcome.
+"""
 SETTLE_S = 60.0
-"""How long a write is repeated. It outlasts the faults of a plan, and is far below the time for which ids are kept."""
+"""The maximum time for which a write is retried.
+
+It is longer than a plan's faults, and far shorter than the time for which nodes remember idempotency ids.
+"""
 TIMEOUT_S_MAX = 6.0
-"""Each attempt waits longer, up to this time, which exceeds a node's own timeout."""
+"""The maximum timeout of one attempt. Each retry waits longer, up to this time, which exceeds a node's own timeout."""
 KEPT_WRITES = 500
 
 
 class Unsettled(Exception):
-    """A write may take effect at any time from now on, so its owner's keys can no longer be predicted."""
+    """Raised when a write's outcome stays unknown.
+
+    The write may still take effect at any time, so the state of its owner's keys can no longer be predicted.
+    """
 
 
 class Settled(NamedTuple):
-    """A write with an id and a mark, and its first answer."""
+    """An answered write that can be sent again: its request, with idempotency id and ``X-DKV-Mark``, and its first
+    answer.
+    """
 
     write: Write
     request: Request
@@ -40,7 +54,9 @@ class Settled(NamedTuple):
 
 
 class Writer:
-    """Writes with idempotency ids, or without. Its methods raise ``Broken``."""
+    """Sends an owner's writes, with or without idempotency ids, and checks their answers. Its methods raise
+    ``Broken``.
+    """
 
     def __init__(self, session: Session, timeline: Timeline, *, has_ids: bool) -> None:
         self.settled = deque[Settled](maxlen=KEPT_WRITES)
@@ -66,7 +82,9 @@ class Writer:
         self._timeline.settle()
 
     async def repeat_any(self) -> None:
-        """Send an earlier write again, or another command under its id. Neither may change anything."""
+        """Resend a random earlier write, or send a different command under its idempotency id. Neither may change any
+        key.
+        """
         if not self.settled:
             return
         rng = self._session.rng
@@ -84,7 +102,10 @@ class Writer:
             self._timeline.tally.expect(Promise.IDS, response.code, template, key, response.body)
 
     async def _answers(self, write: Write, asked: Request) -> list[Answer]:
-        """Return the answers to a write, or none if it was refused. A refusal is believed, so a false one shows."""
+        """Send a write until its outcome is known. Return its answers, or an empty list if it was refused.
+
+        A refusal is trusted, so a later check fails if the refused write took effect anyway.
+        """
         give_up_s = self._clock() + SETTLE_S
         timeout_s = TIMEOUT_S
         responses = await self._first_attempts(asked)
@@ -111,7 +132,10 @@ class Writer:
 
 
 async def repeat(session: Session, earlier: Settled) -> bool:
-    """Send a settled write again, and return whether it was answered. Raises ``Broken``."""
+    """Resend an answered write, and check that the new answer agrees with the first. Raises ``Broken``.
+
+    Return whether the write was answered again.
+    """
     again = answer_in(await session.send_valid(earlier.request), earlier.write)
     if again is not None:
         judge_repetition(session.shared.tally, earlier.write, earlier.answer, again)

@@ -1,1 +1,4 @@
-"""What the manual says that an owner's writes, reads and watches must show. No I/O, and none of the node's code."""
+"""A model of dkv's manual that predicts the results of an owner's writes, reads and watches.
+
+An owner is the only writer of a key prefix. The model does no I/O, and uses none of the node's code.
+"""

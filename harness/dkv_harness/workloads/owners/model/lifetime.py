@@ -16,24 +16,33 @@ import math
 from dataclasses import dataclass
 
 ROUNDING_S = 0.01
-"""A node rounds to milliseconds, a few times for each move of a key."""
+"""The tolerance for rounding in a TTL. A node rounds it to milliseconds, a few times whenever the key moves."""
 QUICK_S = 0.6
-"""Two reads within this time have no gap between them that does not count: the manual counts 0.6 s without a leader."""
+"""If two successive strong reads lie within this time, all the time between them counts towards a key's TTL.
+
+According to the manual, a TTL keeps running for 0.6 s without a leader.
+"""
 NEW_LEADER_S = 1.0
 LATE_S = 4.0
 LATE_FRACTION = 0.1
-"""An expiry may be late by LATE_S and this part of the counted time, for handovers and moves that delay no read."""
+"""An expiry may be late by LATE_S plus this fraction of the time that has provably counted towards the TTL.
+
+That allows for leadership transfers and shard moves that delay no read.
+"""
 
 
 @dataclass(slots=True)
 class Lifetime:
-    """The time to live of one write or renewal. From ``clocks_right_until_s`` on, neither bound holds."""
+    """Tracks the earliest and the latest time at which the TTL of one write or renewal may expire.
+
+    From ``clocks_right_until_s`` on, a fault may have changed the nodes' clocks, so neither bound applies.
+    """
 
     ttl_s: float
     sent_s: float
     clocks_right_until_s: float
     gone_s: float = math.inf
-    """When an answer first showed that it has expired."""
+    """When an answer first showed that the key or lock had expired, or infinity if none has yet."""
     _counted_s: float = 0.0
     _last_sent_s: float = -math.inf
 
@@ -47,11 +56,16 @@ class Lifetime:
 
     @property
     def most_left_s(self) -> float:
-        """The longest that it may still last. Below 0 it is overdue."""
+        """The maximum time for which the key or lock may still exist. A negative value means that its expiry is
+        overdue.
+        """
         return self.ttl_s + LATE_S - self._counted_s * (1 - LATE_FRACTION)
 
     def note_alive(self, sent_s: float, answered_s: float) -> bool:
-        """Note a strong read that showed no expiry. Return whether ``most_left_s`` applies to that read."""
+        """Record a strong read that showed that the key or lock still exists.
+
+        Return whether that read may be checked against ``most_left_s``.
+        """
         if sent_s <= self._last_sent_s or answered_s >= self.clocks_right_until_s:
             return False
         if answered_s - self._last_sent_s <= QUICK_S:

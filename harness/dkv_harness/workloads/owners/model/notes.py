@@ -1,4 +1,4 @@
-"""A ``Note`` records one operation of an owner or script, and ``shown`` picks those for a violation's report."""
+"""A ``Note`` records one operation of a model-based test. ``shown`` selects the notes for a violation's report."""
 
 from __future__ import annotations
 
@@ -10,9 +10,12 @@ from dkv_harness.runtime.terminal import shortened
 LAST_NOTES = 8
 """A report shows this many last operations, and as many earlier ones that name the violation's key."""
 LAST_WRITES = 4
-"""It also shows this many of the key's last writes with an id, which reads and retries would otherwise displace."""
+"""How many of the last writes with an idempotency id to the violation's key a report shows in addition.
+
+Reads and retries would otherwise push those writes out of the report.
+"""
 SHOWN_CHARS_MAX = 300
-"""Longer requests and responses are cut, unless they name the key or are evidence."""
+"""Longer requests and responses are truncated in a report, unless they name the violation's key or are its evidence."""
 
 
 class Note(NamedTuple):
@@ -29,7 +32,10 @@ class Note(NamedTuple):
 
 
 def shown(notes: Sequence[Note], evidence: Sequence[Note], key: str, prefix: str) -> list[str]:
-    """Format the ``evidence`` and the last notes up to its end, with ``prefix`` abbreviated."""
+    """Format the lines of a violation's report: the ``evidence``, and the last notes up to the end of the evidence.
+
+    ``prefix`` is abbreviated in the output.
+    """
     if evidence:
         notes = [note for note in notes if note.sent_s <= evidence[-1].ended_s]
     on_key = [note for note in notes[:-LAST_NOTES] if note.names(key)]

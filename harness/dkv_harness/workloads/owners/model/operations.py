@@ -1,4 +1,6 @@
-"""An owner's writes and reads with their answers, whichever route has carried them."""
+"""The data types for the writes and reads of a model-based test and for their answers, independent of the
+HTTP route.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ _short.maxother = 160
 
 
 class Record(Struct, frozen=True):
-    """A struct that fits into a message: it is shown without its defaults, and with long values cut."""
+    """A struct with a short text form for messages: fields at their defaults are omitted, and long values are
+    truncated.
+    """
 
     def __repr__(self) -> str:
         shown = []
@@ -69,7 +73,9 @@ Write = Command | Batch | Txn | DeletePrefix
 
 
 class Result(Record, frozen=True):
-    """What one command has answered. With ``is_lost``, a repetition could not return the value that was read."""
+    """The result of one command. ``is_lost`` means that the answer to a retry could not include the value that was
+    read.
+    """
 
     found: bool
     revision: int = 0
@@ -79,7 +85,7 @@ class Result(Record, frozen=True):
 
 
 class Answer(Record, frozen=True):
-    """The answer to a write. ``failed`` is the place of the comparison that a ``TXN_FAILED`` names."""
+    """The answer to a write. ``failed`` is the index of the comparison that a ``TXN_FAILED`` error names."""
 
     results: Sequence[Result] = ()
     succeeded: bool = True
@@ -88,7 +94,10 @@ class Answer(Record, frozen=True):
 
 
 class Item(Record, frozen=True):
-    """A key as a read shows it. None is what the read does not tell, and a permanent key has an infinite ``ttl_s``."""
+    """A key as a read returned it.
+
+    A field is None if the read did not include it. A key without a TTL has an infinite ``ttl_s``.
+    """
 
     revision: int
     value: Value | None = None
@@ -97,9 +106,10 @@ class Item(Record, frozen=True):
 
 
 class Window(Record, frozen=True):
-    """A read's claim to show the keys as they were between ``since_s`` and ``until_s``, which ``promise`` backs.
+    """The time range from which a read's result must come: the keys as they were between ``since_s`` and ``until_s``.
 
-    Keys may have expired up to ``answered_s``. That is later than ``until_s`` for a snapshot or a backup.
+    ``promise`` is the guarantee that requires this. Keys may have expired up to ``answered_s``, which is later than
+    ``until_s`` for a snapshot or a backup.
     """
 
     promise: Promise
@@ -115,7 +125,10 @@ class Window(Record, frozen=True):
 
 
 class Listing(Record, frozen=True):
-    """The pages of a scan. It has covered the keys after ``after``, up to its last if it is not ``is_complete``."""
+    """The combined pages of a scan. It covers the keys that sort after ``after``.
+
+    If ``is_complete`` is false, it covers them only up to its last key.
+    """
 
     prefix: str
     items: Sequence[tuple[str, Item]]
@@ -126,7 +139,7 @@ class Listing(Record, frozen=True):
 
 
 Items = Mapping[str, Item | None]
-"""What a read shows of some keys. None is a key without a value."""
+"""The result of a read for each of some keys. None means that the key had no value."""
 
 
 class Change(Record, frozen=True):

@@ -1,4 +1,4 @@
-"""The promises of dkv's manual that owners and scripts check, and those that no chaos run checks."""
+"""The guarantees ("promises") of dkv's manual that the model-based tests check, and those that no chaos run checks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dkv_harness.workloads.owners.model.notes import Note
 
 
 class Promise(StrEnum):
-    """A promise, under the name that verdicts give it."""
+    """A guarantee of dkv's manual. The value is its name in verdicts."""
 
     REQUESTS = "valid requests are accepted"
     WRITES = "writes answer by the key's state"
@@ -60,11 +60,14 @@ NEVER_CHECKED = (
     "interrupted and forked clients",
     "upgrades and `dkv recover`",
 )
-"""The topics of the manual that need another cluster or caller than a chaos run has."""
+"""The topics of the manual that are never checked, because they need a cluster or a client that a chaos run lacks."""
 
 
 class Broken(Exception):
-    """An answer has broken a promise. ``evidence`` ends with that answer, if it is not simply the latest one."""
+    """Raised when an answer violates a guarantee of dkv's manual.
+
+    ``evidence`` lists the operations up to that answer. It is set only if the answer is not simply the latest one.
+    """
 
     def __init__(self, promise: Promise, sentence: str) -> None:
         super().__init__(f'the promise "{promise}" is broken: {sentence}')
@@ -73,13 +76,16 @@ class Broken(Exception):
 
 
 class Tally:
-    """Counts how often each promise was put to the test."""
+    """Counts how often each guarantee of dkv's manual was checked."""
 
     def __init__(self) -> None:
         self.counts = Counter[Promise]()
 
     def expect(self, promise: Promise, holds: object, template: str, *values: object) -> None:
-        """Raise ``Broken`` unless ``holds``. The sentence is formatted only then, since a scan has many keys."""
+        """Count one check of ``promise``, and raise ``Broken`` unless ``holds`` is true.
+
+        The message is formatted only on failure, since a scan makes a check for each of its many keys.
+        """
         self.counts[promise] += 1
         if not holds:
             raise Broken(promise, template.format(*values))

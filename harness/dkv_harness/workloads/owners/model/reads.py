@@ -20,7 +20,10 @@ from dkv_harness.workloads.owners.model.promises import Broken, Promise
 from dkv_harness.workloads.owners.model.timeline import Row, Timeline
 
 ESTIMATE_S = 2.0
-"""How far off the time to live that a read shows may be. It is a node's estimate, and a move may add a second."""
+"""The tolerance for the remaining TTL that a read returns.
+
+That TTL is only a node's estimate, and moving the key to another group may add a second.
+"""
 
 
 def judge_items(timeline: Timeline, window: Window, items: Items, request: str = "read") -> None:
@@ -39,7 +42,10 @@ def judge_items(timeline: Timeline, window: Window, items: Items, request: str =
 
 
 def judge_awaited(timeline: Timeline, window: Window, key: str, item: Item | None) -> None:
-    """Judge what a wait shows. Unlike a get, it may also have seen the key between two commands of a batch."""
+    """Check the key's state that a wait request returned.
+
+    Unlike a get, a wait may also have seen the key between two commands of a batch.
+    """
     written = timeline.states(window)[1:]
     for state, row in timeline.versions.get(key, ()):
         if state in written and _objection(window, row, item) is None:
@@ -91,7 +97,10 @@ def judge_count(timeline: Timeline, window: Window, prefix: str, count: int) -> 
 def _fitting_states(
     timeline: Timeline, window: Window, states: range, key: str, item: Item | None, request: str
 ) -> int:
-    """Return the states in which the key may look like ``item``. Raises ``Broken`` if there is none."""
+    """Return the set of states, as a bit mask, in which the key could have been read as ``item``.
+
+    Raises ``Broken`` if there is no such state.
+    """
     rows = [*timeline.rows(key, states)]
     fitting = 0
     objections = []
@@ -110,7 +119,7 @@ def _fitting_states(
 
 
 def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | None:
-    """Return the promise that forbids showing the row as ``item``, if any does."""
+    """Return the guarantee that would be violated if a key with this ``row`` were read as ``item``, or None."""
     if item is None:
         if row is None or row.may_be_gone(window.answered_s):
             return None
@@ -131,7 +140,7 @@ def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | 
 
 
 def _follow_lifetime(timeline: Timeline, window: Window, key: str, row: Row, item: Item | None) -> None:
-    """Learn from a linearizable read that can only have met this row."""
+    """Update and check the bounds on a key's TTL, from a linearizable read that can only have seen this ``row``."""
     lifetime = row.lifetime
     if lifetime is None:
         return

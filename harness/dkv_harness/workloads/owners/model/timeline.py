@@ -1,10 +1,11 @@
-"""A ``Timeline`` has every state that an owner's keys have had. State 0 is empty, and each write leads to the next.
+"""A ``Timeline`` records every state of the keys of an owner, which is the only writer of a key prefix.
 
-An owner has one write open at most, and repeats it under its id until it is *settled*: answered, or certainly not
-applied. Meanwhile a read may show the state before it or the state after it. The latter is known only from the write's
-answer, so ``when_settled`` puts the judgement off until then.
+State 0 is empty, and each write leads to the next state. An owner has at most one write in progress, and retries it
+under the same id until it is *settled*: answered, or certainly not applied. Meanwhile a read may show the state before
+the write or the state after it. The state after it is known only from the write's answer, so ``when_settled`` defers
+the check of such a read until then.
 
-An expiry is no state of its own, since nobody knows its moment. A row has a ``Lifetime`` instead.
+An expiry does not create a state, since its exact moment is unknown. A key's ``Row`` has a ``Lifetime`` instead.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from dkv_harness.workloads.owners.model.promises import Tally
 
 
 class Row(NamedTuple):
-    """A key that has a value."""
+    """The model's record of a key that has a value."""
 
     value: Value
     revision: int
@@ -43,7 +44,7 @@ class Row(NamedTuple):
 
 @dataclass(slots=True)
 class Step:
-    """The write that has led to a state. It took effect after ``sent_s``, and had done so by ``known_s``."""
+    """The write that led to one state of the keys. It took effect at some time between ``sent_s`` and ``known_s``."""
 
     sent_s: float
     known_s: float
@@ -51,7 +52,7 @@ class Step:
 
 
 class Owed(NamedTuple):
-    """A change that watches must tell. ``found`` says whether the key had a value just before."""
+    """A change that watches must deliver. ``found`` says whether the key had a value just before the change."""
 
     change: Change
     found: bool
@@ -59,14 +60,14 @@ class Owed(NamedTuple):
 
 @dataclass
 class Timeline:
-    """The states of one owner's keys."""
+    """All the states that one owner's keys have had. An owner is a client that is the only writer of a key prefix."""
 
     tally: Tally
     is_sharded: bool = False
     clocks_right_until_s: float = math.inf
     steps: list[Step] = field(default_factory=lambda: [Step(-math.inf, -math.inf)])
     versions: dict[str, list[tuple[int, Row | None]]] = field(default_factory=dict)
-    """For each key that was ever written: its rows, each with the first state that has it."""
+    """For each key that was ever written, its versions in order, as (first state with this version, row or None)."""
     changes: list[Owed] = field(default_factory=list)
     revisions: dict[str, int] = field(default_factory=dict)
     """The revision of each key's last set or deletion."""
@@ -81,7 +82,10 @@ class Timeline:
         self.is_open = True
 
     def settle(self) -> None:
-        """End the open write, whose answer was judged if it has one. Raises ``Broken`` for what was put off."""
+        """End the write in progress, and run the checks that were deferred until then. Those may raise ``Broken``.
+
+        If the write was answered, its answer must already have been checked.
+        """
         self.is_open = False
         put_off, self._put_off = self._put_off, []
         for judge in put_off:

@@ -1,8 +1,8 @@
-"""A ``Mirror`` is the copy of an owner's keys that a watch's events build. It judges each event.
+"""A ``Mirror`` rebuilds an owner's keys from a watch's events, and checks each event against the model.
 
-Sets and deletions must come exactly as the timeline has them, for each key. Expiries and deletions of prefixes cannot
-be predicted, since either may take a key first. They are judged by their effect: each write has said whether its key
-had a value, and the mirror must agree when that write's event comes.
+For each key, sets and deletions must arrive exactly as the timeline has them. Expiries and prefix deletions cannot be
+predicted, since either may remove a key first. They are checked by their effect: each write's answer said whether its
+key had a value, and the mirror must agree when that write's event arrives.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ from dkv_harness.workloads.owners.model.timeline import Owed, Row, Timeline
 
 
 class Mirror:
-    """Follows a watch that begins at the timeline's newest state. It watches ``name``, a prefix unless ``is_key``."""
+    """Checks the events of a watch that begins at the timeline's newest state.
+
+    ``name`` is the watched key if ``is_key`` is true, and otherwise the watched prefix.
+    """
 
     def __init__(self, timeline: Timeline, name: str, *, is_key: bool = False) -> None:
         assert not timeline.is_open, "a watch that begins during a write may or may not tell it"
@@ -27,9 +30,12 @@ class Mirror:
         self._prefix_deletions = Counter[str]()
         self._last_revision = 0
         self._revisions: dict[str, int] = {}
-        """The keys that have a value."""
+        """Maps each key that has a value, according to the watch, to its revision."""
         self._unknown: set[str] = set()
-        """The keys without an event so far, whose expiry may be told or may have come before the watch."""
+        """The keys that have had no event yet, and whose state is unknown.
+
+        Such a key may have expired before the watch began, or the watch may still deliver its expiry.
+        """
         for key in filter(self._covers, timeline.versions):
             row = timeline.row(key)
             if row and row.lifetime is None:
@@ -51,7 +57,7 @@ class Mirror:
             self._hear_write(change)
 
     def lacks(self, now_s: float) -> str:
-        """Return something that the watch has yet to tell, or ""."""
+        """Describe one change that the watch has not delivered yet, or return "" if it has delivered all."""
         self._take_changes()
         for owed in filter(None, self._owed.values()):
             return str(owed[0].change)

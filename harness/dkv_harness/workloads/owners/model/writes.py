@@ -1,7 +1,7 @@
-"""Predicts the answer to an owner's write, compares the real one with it, and adds the new state to the timeline.
+"""Predicts the answer to an owner's write, compares the real answer with it, and adds the new state to the timeline.
 
-Two things cannot be predicted, and are taken from the answer within their bounds: a new revision, and whether a key
-whose time may be over has expired.
+Two things cannot be predicted: a new revision, and whether a key whose TTL may have run out has expired. Both are taken
+from the answer, and are only checked against bounds.
 """
 
 from __future__ import annotations
@@ -57,7 +57,9 @@ def judge_write(timeline: Timeline, write: Write, answer: Answer, sent_s: float,
 
 
 def judge_repetition(tally: Tally, write: Write, first: Answer, again: Answer) -> None:
-    """Judge a further answer under the same id. Raises ``Broken``."""
+    """Check that the answer to a repeated write with the same idempotency id agrees with the first. Raises
+    ``Broken``.
+    """
     template = "{} got {}, and under the same id {}"
     is_alike = replace(first, results=()) == replace(again, results=()) and len(first.results) == len(again.results)
     tally.expect(Promise.IDS, is_alike, template, write, first, again)
@@ -181,7 +183,11 @@ class _Writing:
         self._timeline.changes.append(Owed(Change("delete_prefix", prefix, None, 0), deleted > 0))
 
     def check_revisions(self) -> None:
-        """Revisions grow for each key. In one group they also grow from write to write, and a write has only one."""
+        """Check that the revisions of this write are higher than each key's previous revision. Raises ``Broken``.
+
+        In a cluster with one Raft group, they must also be higher than those of all earlier writes, and all keys of one
+        write must get the same revision.
+        """
         timeline = self._timeline
         for key, revision in self._revisions.items():
             before = timeline.revisions.get(key, 0) if timeline.is_sharded else timeline.newest_revision
@@ -202,7 +208,10 @@ class _Writing:
         return [row]
 
     def _row_met(self, command: Command, found: bool) -> Row | None:
-        """Return the row that a command has met. Its answer decides whether that had expired."""
+        """Return the row that the command's key had when the command ran, or None if it had no value.
+
+        If the key's TTL may have run out, ``found`` from the command's answer decides whether it had expired.
+        """
         row = self._timeline.row(command.key)
         if row is None or row.lifetime is None:
             return row

@@ -1,1 +1,3 @@
-"""Short sequences of requests whose answers the manual fixes. Each takes a ``script.Script``."""
+"""Short sequences of requests whose answers dkv's manual specifies exactly. Each is a function of a
+``script.Script``.
+"""

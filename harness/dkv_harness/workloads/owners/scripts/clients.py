@@ -1,4 +1,7 @@
-"""Scripts for the Python clients. Each draws which of the two acts, and which looks on."""
+"""Test scripts for dkv's blocking and asyncio Python clients.
+
+Each script chooses at random which of the two clients acts, and which one observes.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,20 @@ from dkv_harness.workloads.owners.scripts.script import POLL_S, Inconclusive, Sc
 
 TTL_S = 1.2
 HELD_S = 1.5 * TTL_S
-"""A block lasts so long that only renewals keep its lock or key."""
+"""How long a ``with`` block holds its lock or ephemeral key. It exceeds the TTL, so only renewals can keep either."""
 WAIT_S = 2.0
 PROXIED_TTL_S = 2.0
 PROXIED_WAIT_S = 8.0
-"""A proxied client needs new connections, which pass through the testbed's busy event loop."""
+"""How long to wait for a client that connects through a proxy.
+
+It needs new connections, and those pass through the testbed's busy event loop.
+"""
 
 
 async def calls(script: Script) -> None:
-    """Each method for keys returns what was stored, and a session reads its own writes at any level."""
+    """Check that the client's key methods return what was stored, and that it reads its own writes at any
+    read level.
+    """
     client = script.rng.choice(script.cast.clients)
     api = client.api
     call = partial(client.call, script.session)
@@ -51,7 +59,10 @@ async def calls(script: Script) -> None:
 
 
 async def held_locks(script: Script) -> None:
-    """While a client says that it holds a lock, the cluster says so too. After a revocation it stops saying so."""
+    """Check that the cluster shows a lock as held while the client reports holding it.
+
+    Also check that the client stops reporting that after the lock is revoked.
+    """
     client, rival = script.rng.sample(script.cast.clients, 2)
     script.rely_on_time()
     lock = client.api.lock(f"{script.prefix}lock", ttl=TTL_S, timeout=WAIT_S)
@@ -79,7 +90,9 @@ async def held_locks(script: Script) -> None:
 
 
 async def cut_off_holder(script: Script) -> None:
-    """A holder that is cut off from the cluster knows that its lock is lost before another client gets it."""
+    """Check that a lock holder that is cut off from the cluster knows of its loss before another client gets
+    the lock.
+    """
     other, rival = script.rng.sample(script.cast.clients, 2)
     name = f"{script.prefix}lock"
     script.rely_on_time()
@@ -100,7 +113,7 @@ async def cut_off_holder(script: Script) -> None:
 
 
 async def ephemeral_key(script: Script) -> None:
-    """An ephemeral key has its block's last value, and goes with the block."""
+    """Check that an ephemeral key has the last value set in its ``with`` block, and disappears when that block ends."""
     client, other = script.rng.sample(script.cast.clients, 2)
     key = f"{script.prefix}service"
     get = partial(other.call, script.session, other.api.get, key, "strong")
@@ -117,7 +130,9 @@ async def ephemeral_key(script: Script) -> None:
 
 
 async def overwritten_ephemeral_key(script: Script) -> None:
-    """Once another program has written an ephemeral key, its block neither renews nor deletes it."""
+    """Check that a client neither renews nor deletes its ephemeral key once another program has overwritten
+    that key.
+    """
     client, other = script.rng.sample(script.cast.clients, 2)
     key = f"{script.prefix}service"
     async with client.entered(client.api.ephemeral(key, "own", ttl=TTL_S)):

@@ -15,7 +15,10 @@ from dkv_harness.workloads.owners.session import Session
 
 
 class EitherClient:
-    """Awaits the calls of ``api``. A blocking client has one thread, so a block's end always follows its beginning."""
+    """Wraps a blocking ``Client`` or an ``AsyncClient`` (``api``), so that the calls of either can be awaited.
+
+    A blocking client's calls all run in one thread, so a ``with`` block is always exited after it was entered.
+    """
 
     def __init__(self, api: Client | AsyncClient) -> None:
         self.api = api
@@ -46,7 +49,10 @@ class EitherClient:
 
     @asynccontextmanager
     async def entered(self, block: Any) -> AsyncIterator[Any]:
-        """Enter a lock, an ephemeral key or a watch. It is left even if the task is cancelled while it enters."""
+        """Enter the context manager of a lock, an ephemeral key or a watch.
+
+        It is exited even if the task is cancelled while it is being entered.
+        """
         if not self._blocks:
             async with block as handle:
                 yield handle

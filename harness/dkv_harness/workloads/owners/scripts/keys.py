@@ -1,4 +1,7 @@
-"""Scripts for what an owner cannot show of keys: it has one write open at most, and learns revisions from replies."""
+"""Test scripts for the behaviour of keys that an ``Owner`` cannot check.
+
+An owner has at most one write in progress, and learns revisions only from the replies.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,18 @@ from dkv_harness.workloads.owners.wire import request
 
 CROWD = 6
 CROWD_WRITES = 8
-"""So many writers keep a node's rounds of ReadIndex overlapping, each for this many writes."""
+"""The number of concurrent writers in ``crowd``, and the number of writes that each makes.
+
+That many writers keep a node's ReadIndex rounds overlapping.
+"""
 SILENT_KEYS = 150
-"""More than the 128 commands of a transaction with replies."""
+"""The number of keys in a transaction without replies. It exceeds the limit of 128 commands for one with replies."""
 WAIT_S = 1.0
 HEAD_START_S = 0.2
 
 
 async def crowd(script: Script) -> None:
-    """Writers read their own writes at one node, whose reads for the others are under way."""
+    """Check that concurrent writers read their own writes at one node, while that node is serving the others' reads."""
     node = script.shared.caller.node()
 
     async def write_and_read(key: str) -> None:
@@ -35,7 +41,7 @@ async def crowd(script: Script) -> None:
 
 
 async def conditional_headers(script: Script) -> None:
-    """The conditions that only a header can state."""
+    """Check the conditional requests that can only be expressed with an HTTP header."""
     key = f"{script.prefix}key"
     old = await script.set(key, "same")
     new = await script.set(key, "same")
@@ -52,7 +58,7 @@ async def conditional_headers(script: Script) -> None:
 
 
 async def silent_transaction(script: Script) -> None:
-    """A long transaction without replies writes all its keys, and only once."""
+    """Check that a long transaction without replies writes all its keys, and writes them only once."""
     sets = [{"cmd": "set", "key": f"{script.prefix}{number}", "val": ""} for number in range(SILENT_KEYS)]
     txn = script.shared.caller.identified(request("POST", "/v1/txn", {"then": sets}, replies=False))
     for promise, keys in ((Promise.WRITES, SILENT_KEYS), (Promise.IDS, 0)):
@@ -62,10 +68,11 @@ async def silent_transaction(script: Script) -> None:
 
 
 async def brief_state(script: Script) -> None:
-    """A wait sees a key that exists only for a moment.
+    """Check that a wait request sees a key that exists only for a moment.
 
-    A node may miss it while it catches up by a snapshot. So only a miss at every node counts, the leader among them.
-    In a sharded cluster, all may miss it while the key changes groups.
+    A node may miss the key while it catches up from a snapshot. So it is a violation only if every node misses it,
+    including the leader. The check is skipped in a sharded cluster, where all nodes may miss the key while it moves
+    between groups.
     """
     if script.shared.is_sharded:
         return

@@ -13,14 +13,18 @@ from dkv_harness.workloads.owners.wire import Json, Response
 
 LONG_S = 12.0
 SHORT_S = 0.6
-"""The times to live of a lock that is to outlast its script, and of one that is to expire in it."""
+"""LONG_S is the TTL of a lock that should outlast its test script. SHORT_S is that of a lock that should
+expire in it.
+"""
 PLACE_S = 5.0
-"""How long the manual keeps the place of a waiter that does not ask again."""
+"""How long, according to the manual, a waiter keeps its place in a lock's queue if it does not ask again."""
 WAIT_S = 0.02
 
 
 class HttpLock:
-    """A script's lock. Each holder's name is both its id and its label."""
+    """A lock that a test script uses through raw HTTP requests. Each holder's name serves as both its id and
+    its label.
+    """
 
     def __init__(self, script: Script, name: str = "lock") -> None:
         self.name = script.prefix + name
@@ -38,7 +42,10 @@ class HttpLock:
         return int(response.body["token"])
 
     async def renew(self, who: str, token: int, ttl_s: float = LONG_S) -> bool:
-        """Renew the lock, alone or after one that nobody holds. Return whether that has worked."""
+        """Renew the lock, and return whether that succeeded.
+
+        At random, the renewal is sent alone, or in one request after the renewal of a lock that nobody holds.
+        """
         script = self._script
         renewal: Json = {"id": who, "token": token, "ttl": ttl_s}
         if script.rng.random() < 0.5:
@@ -63,7 +70,7 @@ class HttpLock:
 
 
 async def queue(script: Script) -> None:
-    """Waiters keep their places while they ask again, and get the lock in that order."""
+    """Check that waiters keep their places in a lock's queue when they ask again, and get the lock in that order."""
     lock = HttpLock(script)
     script.rely_on_time(script.clock() + PLACE_S)
     holder = "first"
@@ -94,7 +101,7 @@ async def queue(script: Script) -> None:
 
 
 async def renewal(script: Script) -> None:
-    """A renewal makes a lock's time longer or shorter. The lock then expires, and cannot be renewed any more."""
+    """Check that a renewal can lengthen or shorten a lock's TTL, and that an expired lock cannot be renewed."""
     lock = HttpLock(script)
     began_s = script.clock()
     script.rely_on_time(began_s + SHORT_S)
@@ -114,7 +121,7 @@ async def renewal(script: Script) -> None:
 
 
 async def succession(script: Script) -> None:
-    """A lock that expires passes to its waiter, whose own time counts from that grant."""
+    """Check that an expired lock passes to its waiter, and that the waiter's TTL counts from that grant."""
     lock = HttpLock(script)
     began_s = script.clock()
     script.rely_on_time(began_s + SHORT_S)
@@ -130,7 +137,10 @@ async def succession(script: Script) -> None:
 
 
 async def revocation(script: Script) -> None:
-    """A revoked lock is not renewed, and passes on only when it is given back or taken at once."""
+    """Check that a revoked lock cannot be renewed.
+
+    It must pass to the next waiter only when its holder releases it, or when it is revoked with ``now``.
+    """
     promise = Promise.LOCK_REVOCATION
     admin = script.cast.admin
     lock = HttpLock(script)
@@ -157,7 +167,7 @@ async def revocation(script: Script) -> None:
 
 
 async def listing(script: Script) -> None:
-    """The list of locks has those that are held, in order."""
+    """Check that the list of locks contains the locks that are held, in order."""
     script.rely_on_time(script.clock() + LONG_S)
     locks = [HttpLock(script, name) for name in "abcde"]
     for lock in script.rng.sample(locks, len(locks)):

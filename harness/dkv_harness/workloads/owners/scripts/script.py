@@ -1,7 +1,7 @@
-"""A ``Script`` is one performance of a script, under a prefix of its own.
+"""A ``Script`` is the state of one run of a test script, which uses a key prefix of its own.
 
-A script has no model. It ends as ``Inconclusive`` at the first unknown outcome, or when it has become too slow for the
-times to live on which it relies.
+A script has no model of the store. It ends as ``Inconclusive`` at the first unknown outcome, or when it has become too
+slow for the TTLs on which it relies.
 """
 
 from __future__ import annotations
@@ -24,26 +24,32 @@ from dkv_harness.workloads.owners.session import Session
 from dkv_harness.workloads.owners.wire import Response, request
 
 ANSWERS = frozenset({200, 304, 400, 401, 403, 404, 409, 412, 421, 422})
-"""The statuses that say something about a request, and not about the cluster's health."""
+"""The HTTP statuses that are an answer to the request itself, and not a sign of an unhealthy cluster."""
 ATTEMPTS_MAX = 20
 POLL_S = 0.15
 """A refused request is sent ATTEMPTS_MAX times at this interval, which outlasts an election."""
 
 
 class Inconclusive(Exception):
-    """The manual does not say what the script's next answer must be."""
+    """Raised to end a test script without a verdict, because the manual no longer determines its next answer."""
 
 
 @dataclass
 class Cast:
-    """What outlasts a script: the clients, and the greatest fencing token so far. Scripts use it in turn."""
+    """The state that successive test scripts share: the clients, and the highest fencing token seen so far.
+
+    Only one script uses it at a time.
+    """
 
     admin: AsyncClient
     clients: Sequence[EitherClient]
     bearer_of: Callable[[str], AsyncClient]
     """Makes a client that has the given access token."""
     proxied: Callable[[type[Client | AsyncClient], str], AbstractAsyncContextManager[tuple[EitherClient, Links]]]
-    """Opens a client of the given class, which begins at the named node, and has links of its own to all nodes."""
+    """Opens a client of the given class that reaches all nodes through proxy links of its own, which can be cut.
+
+    The client sends its first request to the named node.
+    """
     fencing_token: int = 0
 
 
@@ -63,7 +69,11 @@ class Script:
         return await self.send(request(method, path, body, **query))
 
     async def send(self, asked: Request, node: str = "") -> Response:
-        """Return the answer to a request, which has taken effect once at most."""
+        """Send a request, retrying only where that is safe, and return its answer. The request takes effect at most
+        once.
+
+        Raises ``Inconclusive`` if there is no answer.
+        """
         is_read = asked.method == "GET"
         if not is_read and "Idempotency-Key" not in asked.headers:
             asked = self.shared.caller.identified(asked)
@@ -78,7 +88,9 @@ class Script:
 
     @asynccontextmanager
     async def beside(self, asked: Request, node: str, wait_s: float) -> AsyncIterator[Awaitable[Response]]:
-        """Send a request that waits for up to ``wait_s``, and hang up at the end of the block."""
+        """Send a request in the background that may wait for up to ``wait_s``, and cancel it at the end of
+        the block.
+        """
         task = asyncio.create_task(self.session.send(asked, node, TIMEOUT_S + wait_s))
         try:
             yield task
@@ -92,11 +104,18 @@ class Script:
         return int(response.body["revision"])
 
     def rely_on_time(self, until_s: float = math.inf) -> None:
-        """Let the following expectations hold only until then, and only while the nodes' clocks are right."""
+        """Make the following checks valid only until ``until_s``, and only while no fault has changed the nodes'
+        clocks.
+
+        After that, the script ends as inconclusive.
+        """
         self._valid_until_s = min(until_s - ROUNDING_S, self.shared.clocks_right_until_s)
 
     def rely_on_clocks(self) -> None:
-        """Like ``rely_on_time``, but keep the time on which the script relies already."""
+        """Make the following checks valid only while no fault has changed the nodes' clocks.
+
+        Unlike ``rely_on_time``, it keeps the deadline that is already set.
+        """
         self.rely_on_time(self._valid_until_s)
 
     def expect(self, promise: Promise, what: str, found: object, right: object) -> None:
@@ -108,19 +127,24 @@ class Script:
         self.shared.tally.expect(promise, holds, "{}", otherwise)
 
     def expect_new_token(self, token: int) -> None:
-        """Judge the fencing token of a grant that came after all which this cast has seen."""
+        """Check that the fencing token of a new grant is higher than every token that these scripts have seen
+        before.
+        """
         before = self.cast.fencing_token
         self.expect_that(Promise.FENCING, token > before, f"a grant has the fencing token {token} after {before}")
         self.cast.fencing_token = token
 
     def expect_lasted(self, what: str, sent_s: float, ttl_s: float) -> None:
-        """Judge that something is gone by now, which was to last for ``ttl_s`` from ``sent_s``."""
+        """Check that a key or lock that is now gone did not expire early. It had the TTL ``ttl_s``, from ``sent_s``."""
         lasted_s = self.clock() - sent_s
         sentence = f"{what} lasted {lasted_s:.3f} s at most, and not {ttl_s:g} s"
         self.expect_that(Promise.NOT_EARLY, lasted_s >= ttl_s - ROUNDING_S, sentence)
 
     async def wait_expired(self, what: str, ttl_s: float, exists: Callable[[], Awaitable[object]]) -> None:
-        """Poll a strong read until something is gone that has ``ttl_s`` left at most."""
+        """Poll ``exists``, a strong read, until a key or lock with at most ``ttl_s`` left has expired.
+
+        Raises ``Broken`` if the expiry is overdue.
+        """
         began_s = sent_s = self.clock()
         lifetime = Lifetime(ttl_s, began_s, self.shared.clocks_right_until_s)
         while await exists():

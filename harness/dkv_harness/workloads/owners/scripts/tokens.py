@@ -51,7 +51,10 @@ class Bearer:
 
 
 async def rights(script: Script) -> None:
-    """A new token works at every node at once, within its prefixes and nowhere else. An update replaces its rights."""
+    """Check that a new access token works at every node at once, and only within its prefixes.
+
+    Also check that an update replaces the token's rights.
+    """
     bearer = Bearer(script)
     readable = f"{bearer.readable}key"
     writable = f"{bearer.writable}key"
@@ -82,7 +85,10 @@ async def rights(script: Script) -> None:
 
 
 def _forbidden(readable: str, writable: str, hidden: str) -> list[Request]:
-    """Return requests that each go beyond the rights in one way. ``hidden`` is also a prefix of the writable folder."""
+    """Return requests that each exceed the access token's rights in one way.
+
+    ``hidden`` is a key that the token may not access, and is also a prefix of the writable folder.
+    """
     allowed = {"cmd": "set", "key": writable, "val": "1"}
     requests = [
         request("GET", f"/v1/kv/{hidden}"),
@@ -112,7 +118,9 @@ def _forbidden(readable: str, writable: str, hidden: str) -> list[Request]:
 
 
 async def foreign_cursors(script: Script) -> None:
-    """Neither a watch nor the cursor of somebody else's scan shows a token more than its prefixes."""
+    """Check that an access token cannot see keys outside its prefixes through a watch or another client's
+    scan cursor.
+    """
     bearer = Bearer(script)
     await bearer.create()
     for name in "ab":
@@ -127,7 +135,9 @@ async def foreign_cursors(script: Script) -> None:
 
 
 async def revocation(script: Script) -> None:
-    """A revoked token sees nothing that is written afterwards, not even by a request that was open before."""
+    """Check that a revoked access token sees nothing written afterwards, even through a request that was
+    already open.
+    """
     promise = Promise.TOKEN_REVOCATION
     bearer = Bearer(script)
     await bearer.create()

@@ -13,11 +13,14 @@ KEYS = 4
 """With this many keys in random slots, a batch nearly always spans two groups."""
 READERS = 3
 READS_MAX = 100
-"""A reader stops after this many reads, although a write is still waiting for a leader."""
+"""A reader stops after this many reads, even if the writer is still waiting for a leader."""
 
 
 async def atomic_visibility(script: Script) -> None:
-    """Batches set all keys to a rising number. Once a get has returned a number, no key may have a lower one."""
+    """Check that a batch becomes visible atomically, even across Raft groups.
+
+    Each batch sets all keys to the next number. Once a get has returned a number, no key may be read with a lower one.
+    """
     keys = [f"{script.prefix}{number}" for number in script.rng.sample(range(10**6), KEYS)]
     highest = (0, "")
 
