@@ -70,7 +70,7 @@ def has_variable(tree: ast.Module, name: str) -> bool:
 
 
 @pytest.mark.slow
-def test_each_hot_module_means_the_same_in_both_forms() -> None:
+def test_compiled_modules_avoid_constructs_that_mypyc_treats_differently() -> None:
     found = [f"{module}: {trap}" for module in MODULES for trap in traps(tree_of(module))]
     found += [
         f"{module}: it is not {dkv.FORM}"
@@ -96,7 +96,7 @@ def test_each_hot_module_means_the_same_in_both_forms() -> None:
         "def blocks():\n try: yield\n finally: thaw()",
     ],
 )
-def test_each_trap_is_found(source: str) -> None:
+def test_the_check_detects_each_construct_that_mypyc_treats_differently(source: str) -> None:
     assert len(list(traps(ast.parse(source)))) == 1
 
 
@@ -111,7 +111,7 @@ def test_errors_of_compiled_modules_survive_the_garbage_collector() -> None:
                 assert kind.__weakrefoffset__ != kind.__dictoffset__, kind
 
 
-def test_what_nodes_ask_each_other_can_be_decoded() -> None:
+def test_the_message_structs_between_nodes_keep_their_field_types_when_compiled() -> None:
     """A field that has lost its type shows as a custom one, and fails only when such a request crosses a link."""
     paths = [path for folder in ("backup", "sharding", "watch") for path in (ROOT / "dkv" / folder).glob("[a-z]*.py")]
     modules = [importlib.import_module(f"dkv.{path.parent.name}.{path.stem}") for path in paths]

@@ -42,12 +42,12 @@ async def assert_cancellable(coroutine, until_it_waits):
         await task
 
 
-async def test_a_call_of_the_async_client():
+async def test_a_call_of_the_async_client_can_be_cancelled():
     async with silent_node() as (address, is_asked), AsyncClient([address], timeout=TIMEOUT_S) as client:
         await assert_cancellable(client.get("k"), is_asked.wait())
 
 
-async def test_a_call_of_the_testbeds_client():
+async def test_a_call_of_the_testbeds_client_can_be_cancelled():
     async with silent_node() as (address, is_asked):
         client = DkvClient([address], TIMEOUT_S, str)
         try:
@@ -56,7 +56,7 @@ async def test_a_call_of_the_testbeds_client():
             await client.close()
 
 
-async def test_the_testbeds_clock():
+async def test_the_beat_coroutine_of_the_testbeds_clock_can_be_cancelled():
     clock = AwakeClock()
     clock.lost_s = 1.0
 
@@ -83,7 +83,7 @@ class ThrowRecorder:
         raise asyncio.CancelledError
 
 
-async def test_an_exception_is_passed_on_as_one_argument():
+async def test_a_compiled_coroutine_passes_a_thrown_exception_on_as_one_argument():
     """Python 3.11 does not warn of three arguments, so only this test notices them there."""
     awaited = ThrowRecorder()
     client = DkvClient(["127.0.0.1:1"], TIMEOUT_S, str)

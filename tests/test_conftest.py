@@ -22,7 +22,7 @@ TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick
 
 
 @pytest.mark.parametrize(("cores", "for_quick", "for_all"), [(1, 2, 2), (2, 3, 4), (4, 6, 8), (64, 8, 8)])
-def test_there_are_more_workers_than_cores_up_to_a_limit(cores: int, for_quick: int, for_all: int) -> None:
+def test_the_number_of_pytest_workers_exceeds_the_cores_up_to_a_limit(cores: int, for_quick: int, for_all: int) -> None:
     assert workers_for(cores, has_slow_tests=False) == for_quick
     assert workers_for(cores, has_slow_tests=True) == for_all
 
@@ -67,7 +67,7 @@ def test_slow(worker_id):
 """
 
 
-def test_without_root_each_worker_has_its_own_loopback_and_no_more_rights(tmp_path: Path) -> None:
+def test_without_root_each_worker_has_its_own_network_namespace_and_no_extra_privileges(tmp_path: Path) -> None:
     as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
     if not loopback.succeeds(*as_user, *loopback.LAUNCHER, sys.executable, "-c", "import dkv"):
         pytest.skip(f"needs {loopback.NEEDS}")
@@ -80,7 +80,7 @@ def test_without_root_each_worker_has_its_own_loopback_and_no_more_rights(tmp_pa
     assert len(networks - {os.readlink("/proc/self/ns/net")}) == 2
 
 
-def test_a_socket_left_open_fails_its_own_file(tmp_path: Path) -> None:
+def test_a_leaked_socket_fails_a_test_in_the_file_that_leaked_it(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_1.py").write_text("import socket\ndef test_leak(): cycle = [socket.socket()]; cycle += [cycle]\n")
     (tmp_path / "test_2.py").write_text("import gc\ndef test_innocent(): gc.collect()\n")
@@ -92,7 +92,7 @@ def test_a_socket_left_open_fails_its_own_file(tmp_path: Path) -> None:
     assert "test_innocent PASSED" in output
 
 
-def test_an_error_of_a_connection_fails_its_test_or_for_a_process_its_file(tmp_path: Path) -> None:
+def test_a_connection_error_fails_its_test_or_its_file_if_a_subprocess_raised_it(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)
     imports = "from dkv.runtime import connection_errors as errors\n"
     (tmp_path / "test_1.py").write_text(f"{imports}def test_inside(): errors.ConnectionErrors().note(0, KeyError())\n")

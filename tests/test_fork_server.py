@@ -35,7 +35,7 @@ def node(popen, directory, **options):
 
 
 @pytest.mark.parametrize("place", [{}, {"start_new_session": True}, {"process_group": 0}], ids=str)
-def test_a_forked_node_has_the_surroundings_of_a_real_one(tmp_path, place):
+def test_a_forked_node_has_the_same_process_environment_as_a_normally_started_one(tmp_path, place):
     seen = []
     options = {"env": os.environ | {"COLOUR": "green"}, **place}
     for popen in (RealPopen, ForkingPopen):
@@ -66,7 +66,7 @@ print(os.waitpid(pid, 0)[1], end=" ")
 
 
 @pytest.mark.parametrize(("end", "code"), [("sys.exit(3)", 3), ("raise ValueError", 1)])
-def test_a_forked_locust_has_children_and_ends_as_a_real_one(tmp_path, end, code):
+def test_a_forked_locust_starts_children_and_exits_like_a_normally_started_one(tmp_path, end, code):
     (tmp_path / "locustfile.py").write_text(LOCUSTFILE % end)
     for popen in (RealPopen, ForkingPopen):
         with popen(LOCUST, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as child:
@@ -102,7 +102,7 @@ def nodes_below(pid):
     return [each.pid for each in processes if "serve" in (each.info["cmdline"] or ())]
 
 
-def test_a_changed_limit_reaches_the_next_process(tmp_path):
+def test_a_changed_resource_limit_applies_to_the_next_forked_process(tmp_path):
     usual = resource.getrlimit(resource.RLIMIT_MSGQUEUE)
     for limits in ((1, usual[1]), usual):
         resource.setrlimit(resource.RLIMIT_MSGQUEUE, limits)
@@ -111,14 +111,14 @@ def test_a_changed_limit_reaches_the_next_process(tmp_path):
         assert child.returncode == -signal.SIGKILL
 
 
-def test_another_build_is_started_really(tmp_path):
+def test_another_build_of_dkv_is_started_normally_instead_of_forked(tmp_path):
     (tmp_path / "dkv").mkdir()
     (tmp_path / "dkv/__init__.py").write_text("raise SystemExit(42)")
     assert ForkingPopen(DKV, cwd=tmp_path).wait(60) == 42
     assert ForkingPopen(DKV, cwd="/", env=os.environ | {"PYTHONPATH": str(tmp_path)}).wait(60) == 42
 
 
-def test_a_server_that_has_ended_is_replaced():
+def test_a_fork_server_that_has_died_is_replaced():
     assert ForkingPopen([*DKV, "--version"]).wait(60) == 0
     server = psutil.Process(SERVER._pid)
     server.kill()
@@ -128,7 +128,7 @@ def test_a_server_that_has_ended_is_replaced():
     assert child.is_forked
 
 
-def test_all_that_a_forked_supervisor_started_dies_with_it(tmp_path):
+def test_all_children_of_a_forked_supervisor_die_with_it(tmp_path):
     testbed = Testbed(tmp_path / "run")
     testbed.up(1)
     supervisor = psutil.Process(testbed.run_dir.supervisor_pid())

@@ -48,19 +48,19 @@ def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted({each.verb for each in offered(Interface.EVENT)} & {*verbs.commands}))
-def test_a_verbs_example_is_a_valid_command(name: str) -> None:
+def test_the_example_in_each_commands_help_is_a_valid_command(name: str) -> None:
     example = verbs.commands[name].help.rpartition("dkv-harness ")[2]
     verbs.commands[name].make_context(name, shlex.split(example)[1:])
     assert [event.verb for event in parse_events(example)] == [name]
 
 
-def test_a_second_name_is_in_its_commands_help() -> None:
+def test_each_alias_of_a_command_is_named_in_its_help() -> None:
     for definition in DEFINITIONS:
         for name in definition.other_names:
             assert f"`{name}`" in help_of(f"dkv-harness {definition.name}")
 
 
-def test_keep_ttl_tells_of_a_missing_key() -> None:
+def test_the_help_of_keep_ttl_explains_what_happens_to_a_missing_key() -> None:
     assert re.search(r"--keep-ttl .* key is absent.* without a TTL", " ".join(help_of("dkv set").split()))
 
 
@@ -75,7 +75,7 @@ TIMES = {"3500ms": 3.5, "30s": 30, "5m": 300, ".5h": 1800, "7.5": 7.5, "1e1": 10
         *(f"dkv-harness chaos --{name}" for name in ("time", "every", "lasting", "writeback", "shrink-time")),
     ],
 )
-def test_an_option_for_a_time_takes_units(words: str) -> None:
+def test_duration_options_accept_units_and_refuse_malformed_values(words: str) -> None:
     path, _, flag = words.rpartition(" ")
     (option,) = [each for each in command_at(path).params if flag in each.opts]
     assert {text: option.type(text) for text in TIMES} == TIMES
@@ -85,13 +85,13 @@ def test_an_option_for_a_time_takes_units(words: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["2999ms", "25h"])
-def test_a_unit_does_not_widen_the_range(text: str) -> None:
+def test_a_duration_with_a_unit_is_still_checked_against_the_range_of_its_option(text: str) -> None:
     with pytest.raises(click.BadParameter, match="from 3, at most 86,400"):
         verbs.commands["chaos"].make_context("chaos", ["--time", text])
 
 
 @pytest.mark.parametrize("name", ["dkv_timeout", "dkv_think_time", "dkv_step_time", "dkv_event_time"])
-def test_the_load_tests_times_take_units(name: str) -> None:
+def test_the_duration_flags_of_load_tests_accept_units(name: str) -> None:
     parser, flag = argparse.ArgumentParser(exit_on_error=False), f"--{name.replace('_', '-')}"
     flags.add_flags(parser)
     assert {text: getattr(parser.parse_args([flag, text]), name) for text in TIMES} == TIMES
@@ -109,7 +109,7 @@ def test_ramps_events_and_delays_take_the_same_units() -> None:
 
 
 @pytest.mark.parametrize("event", ["at 20 add", "at soon add", "at 1m30 add", "slow-link n1 50", "slow-disk n1 inf"])
-def test_an_events_time_needs_a_unit_and_the_refusal_shows_the_forms(event: str) -> None:
+def test_an_event_time_without_a_unit_is_refused_with_examples(event: str) -> None:
     with pytest.raises(ValueError, match=r"written as 500ms, 30s, 1m30s, 1\.5h or 2d$"):
         parse_events(event)
 
@@ -117,13 +117,13 @@ def test_an_events_time_needs_a_unit_and_the_refusal_shows_the_forms(event: str)
 @pytest.mark.parametrize(
     ("parse", "text"), [(parse_stages, "30:5"), (parse_requirement, "p99<20"), (parse_requirement, "p99<1m30")]
 )
-def test_ramps_and_terms_need_a_unit_and_the_refusal_shows_the_forms(parse, text: str) -> None:
+def test_a_ramp_or_requirement_without_a_time_unit_is_refused_with_examples(parse, text: str) -> None:
     with pytest.raises(ValueError, match=r"written as 500ms, 30s, 1m30s, 1\.5h or 2d$"):
         parse(text)
 
 
 @pytest.mark.slow
-def test_h_is_help() -> None:
+def test_the_short_option_h_prints_the_help() -> None:
     """In a process of its own, since a command keeps the names for help that it was first called with."""
     done = subprocess.run([sys.executable, "-m", "dkv", "shards", "-h"], capture_output=True, text=True, check=True)
     assert "move-slots" in done.stdout
@@ -133,13 +133,13 @@ def test_h_is_help() -> None:
     ("typed", "meant"),
     [("dkv gte", "get"), ("dkv bakup", "backup"), ("dkv token lsit", "list"), ("dkv-harness kil", "kill")],
 )
-def test_a_typo_gets_the_nearest_command(typed: str, meant: str) -> None:
+def test_a_misspelt_command_gets_the_nearest_command_as_a_suggestion(typed: str, meant: str) -> None:
     name, *words = typed.split()
     assert f"Did you mean '{meant}'" in CliRunner().invoke(command_at(name), words).stderr
 
 
 @pytest.mark.parametrize("path", ["dkv get", "dkv recover", "dkv-harness", "dkv-harness status", "dkv-harness chaos"])
-def test_both_programs_take_both_names_for_text(path: str) -> None:
+def test_both_programs_accept_text_and_table_as_the_same_output_format(path: str) -> None:
     context = click.Context(command_at(path))
     (option,) = [each for each in context.command.params if "-o" in each.opts]
     assert [option.process_value(context, name) for name in ("text", "table", "json")] == ["text", "text", "json"]

@@ -30,7 +30,7 @@ def unexplained(name: str, text: str) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_each_file_says_what_it_is() -> None:
+def test_each_source_file_has_a_module_docstring() -> None:
     found = findings(unexplained, *PACKAGES, "tests")
     assert not found, found
 
@@ -75,12 +75,12 @@ def swallows_or_unpickles(name: str, text: str) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_nothing_swallows_errors_or_unpickles() -> None:
+def test_no_source_file_swallows_all_errors_or_imports_pickle() -> None:
     found = findings(swallows_or_unpickles, "dkv", "harness")
     assert not found, found
 
 
-def test_the_checks_of_each_file_can_fail() -> None:
+def test_the_source_checks_detect_a_missing_docstring_pickle_and_swallowed_errors() -> None:
     text = "import pickle\ndef run():\n    try: pass\n    except Exception: pass\n"
     assert [*unexplained("bad.py", text), *swallows_or_unpickles("bad.py", text)] == [
         "a module says what it is",
@@ -144,7 +144,7 @@ def linux_only(source: str) -> set[str]:
 
 
 @pytest.mark.slow
-def test_what_is_linuxs_own_is_behind_one_door_in_each_package() -> None:
+def test_linux_specific_calls_are_confined_to_one_module_in_each_package() -> None:
     found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
     assert {"TCP_USER_TIMEOUT", "ctypes", "fsync"} <= found.pop("dkv/runtime/linux.py")
     assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/runtime/linux.py")

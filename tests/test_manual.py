@@ -54,7 +54,7 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
     assert broken_links(page) == ["#comment", "gone.md"]
 
 
-def test_each_kept_run_is_used_by_a_page() -> None:
+def test_each_committed_result_run_is_linked_from_a_manual_page() -> None:
     """The index of the runs links all of them, so it does not count."""
     used = {run for page in MANUAL for run in re.findall(r"\]\([./]*results/([^/)]+)/", page.read_text())}
     kept = {run.name for run in RUNS for name in ENTRIES if (run / name).exists()}
@@ -67,11 +67,11 @@ COMMIT = re.compile(r"\bcommit `?[0-9a-f]{7,40}\b|\b(?=\w*[a-f])(?=\w*\d)(?:[0-9
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
-def test_no_commit_is_named(page: Path) -> None:
+def test_no_manual_page_names_a_commit_hash(page: Path) -> None:
     assert COMMIT.findall(page.read_text()) == []
 
 
-def test_commits_are_found() -> None:
+def test_the_commit_pattern_matches_commit_hashes_but_not_similar_text() -> None:
     text = f"dkv-0.1.0-d1bcc12, commit 0471521, {'a1' * 20}; n2.c8cac42e defaced seed 1480765, commit index"
     assert COMMIT.findall(text) == ["d1bcc12", "commit 0471521", "a1" * 20]
 
@@ -101,7 +101,7 @@ def missing_sources(text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: str(page.relative_to(ROOT)))
-def test_named_sources_exist(page: Path) -> None:
+def test_source_paths_named_in_the_manual_exist(page: Path) -> None:
     assert missing_sources(page.read_text()) == []
 
 
@@ -155,20 +155,20 @@ def test_wrong_commands_are_found() -> None:
 
 
 @pytest.mark.parametrize("alert", sorted(ALERTS))
-def test_rule_and_page_link_to_the_same_runbook(alert: str) -> None:
+def test_each_alert_rule_and_the_monitoring_page_link_to_the_same_runbook(alert: str) -> None:
     rule = RULES.partition(f"- alert: {alert}\n")[2].partition("- alert:")[0]
     (link,) = re.findall(r"runbook_url: dkv/docs/(\S+)", rule)
     assert f"[{alert}]({link})" in prose(DOCS / "monitoring.md")
 
 
-def test_the_jobs_to_copy_are_those_of_the_workflow() -> None:
+def test_the_ci_examples_in_the_manual_match_the_real_workflow() -> None:
     page, workflow = (ROOT / "harness/docs/ci.md").read_text(), (ROOT / ".github/workflows/ci.yml").read_text()
     chaos, load, *_ = re.findall(r"^```\w+\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
     assert chaos in workflow
     assert " ".join(load.split()) in " ".join(workflow.split())
 
 
-def test_each_trouble_is_explained() -> None:
+def test_each_trouble_code_is_explained_in_the_operations_page() -> None:
     table = prose(DOCS / "operations.md").partition("# Troubles")[2]
     assert [code for code in CODES if f"`{code}`" not in table] == []
 
@@ -189,7 +189,7 @@ BY_NAME = re.compile(
 
 
 @pytest.mark.slow
-def test_nobody_is_told_to_install_dkv_by_its_name() -> None:
+def test_no_text_advises_installing_dkv_by_its_package_name() -> None:
     suffixes = (".py", ".md", ".yml", ".yaml", ".sh", ".html", ".js", "Dockerfile")
     files = [path for top in ("dkv", "harness", "loadtests") for path in (ROOT / top).rglob("*")]
     texts = [*PAGES, *(path for path in files if path.name.endswith(suffixes))]
@@ -207,5 +207,5 @@ def test_nobody_is_told_to_install_dkv_by_its_name() -> None:
         ("pip install dkv-0.6.0-py3-none-any.whl", False),
     ],
 )
-def test_advice_by_name_is_found(advice: str, is_by_name: bool) -> None:
+def test_the_pattern_detects_advice_to_install_dkv_by_its_package_name(advice: str, is_by_name: bool) -> None:
     assert bool(BY_NAME.search(advice)) == is_by_name

@@ -34,24 +34,24 @@ def missing(released, found):
             yield from (f"{subject}: {word}" for word in words.split() if word not in found[subject])
 
 
-def test_nothing_that_was_released_is_gone():
+def test_every_released_public_name_still_exists():
     released = Path(__file__).with_name("released_names.txt").read_text()
     assert "dkv lock: " in released
     assert list(missing(released, present())) == []
 
 
-def test_a_removal_is_found_and_an_addition_allowed():
+def test_the_released_names_check_detects_removals_and_allows_additions():
     found = {"dkv get": ["--level", "--new"], "dkv new": []}
     assert list(missing("dkv get: --level --meta\nGET /:", found)) == ["dkv get: --meta", "GET /"]
 
 
 @pytest.mark.parametrize("package", ["dkv", "dkv_harness"])
-def test_type_checkers_may_read_the_package(package):
+def test_each_package_ships_a_py_typed_marker(package):
     assert (files(package) / "py.typed").is_file()
 
 
 @pytest.mark.slow
-def test_the_paths_of_0_9_work_in_a_new_program():
+def test_the_import_paths_of_version_0_9_still_work():
     lines = ["import dkv.client", "dkv.client.locks.now()"]
     for module, names in PATHS_OF_0_9.items():
         for name in names.split():

@@ -12,7 +12,7 @@ from tests import results_index as index
 RESULTS = Path(__file__).parent.parent / "results"
 
 
-def test_the_committed_index_is_what_the_directories_say() -> None:
+def test_the_committed_index_matches_the_one_generated_from_the_result_directories() -> None:
     """If this fails: ``python -m tests.results_index results``."""
     assert (RESULTS / index.README).read_text("utf-8") == index.index(RESULTS)
 
@@ -22,7 +22,7 @@ def test_no_result_has_a_path_of_the_machine_that_made_it() -> None:
     assert [path for path in files if re.search(rb"(?<![\w.])/(tmp|home|root|work|Users)/", path.read_bytes())] == []
 
 
-def test_every_result_says_what_it_is() -> None:
+def test_every_result_has_a_description_in_the_index() -> None:
     rows = [line for line in index.index(RESULTS).splitlines() if line.startswith("| [")]
     assert len(rows) >= 4
     assert [row for row in rows if len(row.split(" | ")[1]) < 30] == []
@@ -41,12 +41,12 @@ def test_every_result_says_what_it_is() -> None:
         ("", ""),
     ],
 )
-def test_a_pages_own_sentence(page: str, said: str) -> None:
+def test_the_summary_sentence_of_a_page_is_extracted(page: str, said: str) -> None:
     assert index.sentence(page) == said
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
-def test_pages_may_be_saved_on_windows(tmp_path: Path, encoding: str) -> None:
+def test_the_index_reads_pages_with_windows_encodings_and_line_endings(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "README.md").write_bytes("# Größe\r\n\r\nPlain words\r\nof it.\r\n".encode(encoding))
     (tmp_path / "b").mkdir()
@@ -56,13 +56,13 @@ def test_pages_may_be_saved_on_windows(tmp_path: Path, encoding: str) -> None:
     )
 
 
-def test_a_page_in_an_old_code_page_is_named(tmp_path: Path) -> None:
+def test_a_page_in_a_legacy_encoding_is_refused_with_its_name_and_line(tmp_path: Path) -> None:
     (tmp_path / "PAGE.md").write_bytes("# P\n\nGröße\n".encode("cp1252"))
     with pytest.raises(ValueError, match=r"PAGE\.md: line 3 is neither UTF-8 nor UTF-16"):
         index.index(tmp_path)
 
 
-def test_entries_links_and_what_is_left_out(tmp_path: Path) -> None:
+def test_the_index_lists_results_with_rebased_links_and_omits_itself(tmp_path: Path) -> None:
     for name, content in {
         "b/summary.md": "# B\n\n> See [here](x.md), [there](https://example.org/y), [a part](#part) | and more.\n",
         "b/README.md": "> Not this.\n",

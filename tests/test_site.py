@@ -44,13 +44,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Site:
     return Site(checkout / arguments[-1], (checkout / "warnings.txt").read_text().splitlines())
 
 
-def test_only_the_planted_page_gets_warnings(site: Site) -> None:
+def test_only_the_deliberately_broken_page_causes_build_warnings(site: Site) -> None:
     assert [line for line in site.warnings if "planted.md" not in line] == []
     for mistake in ("no-such-page", "no-such-heading", "toc.not_included"):
         assert any(mistake in line for line in site.warnings), mistake
 
 
-def test_links_lead_somewhere_and_nothing_is_loaded_from_elsewhere(site: Site) -> None:
+def test_site_links_resolve_and_no_external_resource_is_loaded(site: Site) -> None:
     pages = {path: path.read_text() for path in site.folder.rglob("*.html") if "_downloads" not in path.parts}
     anchors = {path: {"", *re.findall(r'\bid="([^"]+)"', text)} for path, text in pages.items()}
     dead = set()
@@ -79,7 +79,7 @@ def test_the_reference_has_every_public_name(site: Site) -> None:
 
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
 @pytest.mark.asyncio
-async def test_search_needs_no_server(site: Site) -> None:
+async def test_the_site_search_works_without_a_web_server(site: Site) -> None:
     async with browser(program() or "") as page:
         await page.open(1280, 800)
         found = "document.querySelector('#search-results a[href*=http-api]')"

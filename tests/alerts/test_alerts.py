@@ -15,20 +15,20 @@ from tests.alerts.prometheus import ALERTS, MONITORING, RULES, dashboard_queries
 from tests.alerts.trial import conduct
 
 
-def test_each_alert_has_a_fault() -> None:
+def test_every_alert_is_covered_by_a_fault_trial() -> None:
     assert {alert for trial in TRIALS.values() for alert in trial.alerts} == ALERTS
 
 
-def test_rules_name_troubles_that_exist() -> None:
+def test_alert_rules_refer_only_to_existing_trouble_codes() -> None:
     assert set("|".join(re.findall(r'trouble\{code=~?"(.*?)"', RULES)).split("|")) <= set(CODES)
 
 
-def test_only_durations_are_scaled() -> None:
+def test_scaling_an_alert_rule_shortens_durations_and_keeps_thresholds() -> None:
     assert scaled("rate(x[2m] offset 15s) > 0.25 for: 1h") == "rate(x[4000ms] offset 500ms) > 0.25 for: 120000ms"
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
-def test_prometheus_takes_the_files_as_they_are() -> None:
+def test_promtool_accepts_the_shipped_prometheus_config_and_rules() -> None:
     done = subprocess.run(
         ["promtool", "check", "config", MONITORING / "prometheus.yml"], capture_output=True, text=True
     )

@@ -24,9 +24,9 @@ def rounds(name, values):
         ("busy-set-p99", [300, 300], "≈ 300"),
     ],
 )
-def test_marks_against_a_steady_peer(name, values, cell):
+def test_a_speed_table_cell_is_marked_by_comparison_with_a_constant_baseline(name, values, cell):
     assert speed.marked(rounds(name, values), rounds(name, [200] * 4)) == cell
 
 
-def test_every_measurement_has_a_row():
+def test_the_speed_table_has_a_row_for_every_measurement():
     assert list(speed.ROWS) == [f"{name}-{figure}" for name, load in LOADS.items() for figure in load.figures]

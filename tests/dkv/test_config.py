@@ -14,7 +14,7 @@ from dkv.protocol.addresses import Address, loopback_source, parse_address
 LEAST = {"id": "n1", "data_dir": "/d"}
 
 
-def test_least_configuration_has_defaults() -> None:
+def test_a_minimal_configuration_gets_the_defaults() -> None:
     config = load(LEAST, {})
     assert config == Config(id="n1", data_dir=Path("/d"))
     assert str(config.rest) == "127.0.0.1:30000"
@@ -41,7 +41,7 @@ def test_flag_beats_environment_beats_file_beats_default(tmp_path: Path) -> None
         ({"advertise_raft": "db1"}, "127.0.0.1:9"),
     ],
 )
-def test_what_others_are_told(settings: dict[str, str], told: str) -> None:
+def test_the_advertised_rest_address_follows_from_the_address_settings(settings: dict[str, str], told: str) -> None:
     assert str(load({**LEAST, **settings}, {}).endpoints["rest"].told(9)) == told
 
 
@@ -63,7 +63,9 @@ TLS = {"tls_cert": "/c", "tls_key": "/k", "tls_ca": "/a"}
         ({"advertise_raft": "db1"}, "write --raft 0.0.0.0:50000"),
     ],
 )
-def test_what_the_network_could_do_is_told(settings: dict[str, str], warning: str | None) -> None:
+def test_a_configuration_that_is_exposed_to_the_network_gives_a_warning(
+    settings: dict[str, str], warning: str | None
+) -> None:
     remarks = load({**LEAST, **settings}, {}).remarks()
     assert [str(warning) in remark for remark in remarks] == ([True] if warning else [])
 
@@ -106,7 +108,9 @@ def test_addresses_parse_and_print(text: str, address: Address) -> None:
         ("::1", None),
     ],
 )
-def test_only_a_loopback_address_of_its_own_is_dialled_from(host: str, source: tuple[str, int] | None) -> None:
+def test_only_a_dedicated_loopback_address_is_used_as_the_source_address(
+    host: str, source: tuple[str, int] | None
+) -> None:
     assert loopback_source(host) == source
 
 
@@ -120,7 +124,7 @@ def test_only_a_loopback_address_of_its_own_is_dialled_from(host: str, source: t
         ("*", ("*",)),
     ],
 )
-def test_origins_are_as_browsers_write_them(given: object, origins: tuple[str, ...]) -> None:
+def test_cors_origins_are_normalised_to_the_form_that_browsers_send(given: object, origins: tuple[str, ...]) -> None:
     config = load({**LEAST, "cors_origin": given}, {})
     assert config.cors_origin == origins
     assert ("every web page" in " ".join(config.remarks())) is ("*" in origins)
@@ -195,7 +199,7 @@ def test_founding_is_allowed_without_required_tokens_or_on_specific_addresses(fl
     load({**OPEN_PORTS, **flags}, {}).validate_founding()
 
 
-def test_there_is_no_fault_port_unless_it_is_asked_for() -> None:
+def test_the_fault_injection_port_is_off_unless_configured() -> None:
     assert load(LEAST, {}).fault_port is None
     assert load(LEAST, {}).effective()["fault_port"] is None
     assert load({**LEAST, "fault_port": "0"}, {}).effective()["fault_port"] == 0
@@ -263,7 +267,9 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"config": "/nowhere/dkv.toml"}, "No such file"),
     ],
 )
-def test_refusals_say_what_to_write(settings: dict[str, object], sentence: str) -> None:
+def test_an_invalid_setting_is_refused_with_advice_on_how_to_correct_it(
+    settings: dict[str, object], sentence: str
+) -> None:
     with pytest.raises(StartupError, match=sentence):
         load({**LEAST, **settings}, {})
 
@@ -284,7 +290,7 @@ def test_refusals_say_what_to_write(settings: dict[str, object], sentence: str) 
         ("[autopilot]\nremove_failed_after_s = 0.0", "must be more than 0"),
     ],
 )
-def test_bad_files_are_refused(tmp_path: Path, text: str, sentence: str) -> None:
+def test_an_invalid_config_file_is_refused_with_an_explanation(tmp_path: Path, text: str, sentence: str) -> None:
     (tmp_path / "dkv.toml").write_text(text)
     with pytest.raises(StartupError, match=sentence):
         load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {})
@@ -295,20 +301,22 @@ CLEAN = 'id = "n1"\ngossip_label = "grün"\njoin = ["127.0.0.1:1"]\n[raft_option
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_a_file_is_read_as_any_editor_saves_it(tmp_path: Path, encoding: str, line_end: str) -> None:
+def test_a_config_file_is_read_in_common_encodings_and_line_endings(
+    tmp_path: Path, encoding: str, line_end: str
+) -> None:
     (tmp_path / "dkv.toml").write_bytes(CLEAN.replace("\n", line_end).encode(encoding))
     config = load({"data_dir": "/d", "config": str(tmp_path / "dkv.toml")}, {})
     assert (config.id, config.gossip_label, config.join) == ("n1", "grün", (Address("127.0.0.1", 1),))
     assert config.raft_options.heartbeat_s == 0.05
 
 
-def test_a_file_in_an_old_code_page_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_a_cp1252_config_file_is_refused_with_the_offending_line_number(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_bytes(CLEAN.encode("cp1252"))
     with pytest.raises(StartupError, match=r"dkv\.toml: line 2 is neither UTF-8 nor UTF-16.*Save the file as UTF-8"):
         load({"data_dir": "/d", "config": str(tmp_path / "dkv.toml")}, {})
 
 
-def test_variables_may_end_as_lines_of_windows_do(tmp_path: Path) -> None:
+def test_a_trailing_carriage_return_in_an_environment_variable_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text('on_follower = "forward"')
     told = {"ID": "n1", "DATA_DIR": "/d", "REST": "127.0.0.1:1", "JOIN": "127.0.0.1:2", "CONFIG": tmp_path / "dkv.toml"}
     told |= {"FAULT_PORT": "3", "LOG_LEVEL": "debug", "GOSSIP_PROFILE": "wan"}
@@ -318,7 +326,7 @@ def test_variables_may_end_as_lines_of_windows_do(tmp_path: Path) -> None:
         load(LEAST, {"DKV_REST": "1"})
 
 
-def test_data_under_an_odd_name_is_found_again(tmp_path: Path) -> None:
+def test_an_existing_data_directory_whose_name_ends_in_a_carriage_return_is_used(tmp_path: Path) -> None:
     (tmp_path / "data\r").mkdir()
     assert load({**LEAST, "data_dir": f"{tmp_path}/data\r"}, {}).data_dir == tmp_path / "data\r"
 
@@ -332,14 +340,14 @@ def test_data_under_an_odd_name_is_found_again(tmp_path: Path) -> None:
     ]
     + ["raft_options.keep_entries = 0.5", "autopilot.remove_failed_after_s = nan"],
 )
-def test_a_number_out_of_its_range_is_refused_by_name(tmp_path: Path, setting: str) -> None:
+def test_an_out_of_range_number_is_refused_with_the_settings_name(tmp_path: Path, setting: str) -> None:
     (tmp_path / "dkv.toml").write_text(setting)
     table, name = setting.partition(" ")[0].split(".")
     with pytest.raises(StartupError, match=rf"dkv\.toml: \[{table}\] {name} = .*: expected a .*number from 0"):
         load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {})
 
 
-def test_numbers_may_be_written_as_text_and_counts_with_a_point(tmp_path: Path) -> None:
+def test_numeric_settings_accept_strings_and_integer_settings_accept_floats(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text(
         '[raft_options]\nheartbeat_s = "0.05"\nkeep_entries = "1000"\nkeep_bytes = 2e6\n'
     )
@@ -347,14 +355,16 @@ def test_numbers_may_be_written_as_text_and_counts_with_a_point(tmp_path: Path) 
     assert (options.heartbeat_s, options.keep_entries, options.keep_bytes) == (0.05, 1000, 2_000_000)
 
 
-def test_failed_nodes_may_stay_for_ever(tmp_path: Path) -> None:
+def test_remove_failed_after_s_accepts_infinity(tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_failed_after_s = inf\n")
     config = load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {})
     assert config.autopilot.remove_failed_after_s == SECONDS_MAX
 
 
 @pytest.mark.parametrize(("given", "append_bytes"), [(0, 1), (256, 256), (2**22, 2**22), (2**30, 5 * 2**20)])
-def test_an_append_may_be_small_and_fits_into_a_frame(tmp_path: Path, given: int, append_bytes: int) -> None:
+def test_append_bytes_may_be_small_and_is_capped_to_fit_into_a_frame(
+    tmp_path: Path, given: int, append_bytes: int
+) -> None:
     (tmp_path / "dkv.toml").write_text(f"[raft_options]\nappend_bytes = {given}\nwindow_bytes = {given}\n")
     options = load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {}).raft_options
     assert (options.append_bytes, options.window_bytes) == (append_bytes, max(given, append_bytes))
@@ -370,14 +380,14 @@ def test_an_append_may_be_small_and_fits_into_a_frame(tmp_path: Path, given: int
         ("--id n1 --data-dir /d --config /nowhere", "--config /nowhere: No such file"),
     ],
 )
-def test_a_command_line_that_makes_no_sense_ends_with_2_and_one_line(words: str, said: str) -> None:
+def test_an_invalid_serve_command_line_exits_with_2_and_a_one_line_message(words: str, said: str) -> None:
     done = CliRunner().invoke(program, ["serve", *words.split()], env={"DKV_ID": None, "DKV_CONFIG": None})
     assert (done.exit_code, done.output.count("\n")) == (2, 1), done.output
     assert done.output.startswith("dkv: ")
     assert said in done.output
 
 
-def test_the_version_is_one(tmp_path: Path) -> None:
+def test_the_version_flag_prints_the_build_which_differs_from_release_0_1_0(tmp_path: Path) -> None:
     done = CliRunner().invoke(program, ["--version"])
     assert done.output == f"dkv, version {dkv.BUILD}\n"
     assert dkv.__version__ != "0.1.0", "which is the released one"
@@ -391,7 +401,7 @@ def test_the_secret_is_read_and_never_shown(tmp_path: Path) -> None:
     assert "horse" not in repr(config) + repr(config.effective())
 
 
-def test_a_secret_counts_byte_for_byte_and_a_byte_order_mark_in_it_is_told(tmp_path: Path) -> None:
+def test_a_byte_order_mark_in_the_secret_file_is_kept_and_causes_a_warning(tmp_path: Path) -> None:
     """A cluster whose nodes all have that file goes on."""
     (tmp_path / "secret").write_text("correct horse battery staple\r\n", "utf-8-sig")
     config = load({**LEAST, "secret_file": str(tmp_path / "secret"), "gossip_label": "a "}, {})
@@ -424,13 +434,13 @@ def test_gossip_keys_are_read_and_never_shown(tmp_path: Path, text: str) -> None
 
 
 @pytest.mark.parametrize("text", ["", "hello", "MDEy", "[1]", "[", "\x00\xff"])
-def test_files_that_are_no_keys_are_refused(tmp_path: Path, text: str) -> None:
+def test_a_gossip_key_file_without_valid_keys_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "keys").write_text(text)
     with pytest.raises(StartupError, match=r"--gossip-key .*keys: .*serf keygen"):
         load({**LEAST, "gossip_key": str(tmp_path / "keys")}, {})
 
 
-def test_the_token_of_the_rpc_is_read_and_never_shown(tmp_path: Path) -> None:
+def test_the_gossip_rpc_token_is_read_and_never_shown(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("sesame\n")
     settings = {**LEAST, "gossip_rpc": "127.0.0.1:0", "gossip_rpc_auth": str(tmp_path / "token")}
     config = load(settings, {})
@@ -445,7 +455,7 @@ def test_the_token_of_the_rpc_is_read_and_never_shown(tmp_path: Path) -> None:
         load(settings, {})
 
 
-def test_patience_follows_the_profile_unless_it_is_told(tmp_path: Path) -> None:
+def test_stabilization_time_follows_the_gossip_profile_unless_configured(tmp_path: Path) -> None:
     assert [load({**LEAST, "gossip_profile": name}, {}).stabilization_s for name in ("local", "lan", "wan")] == [
         0.3,
         2.0,
@@ -462,7 +472,7 @@ def test_patience_follows_the_profile_unless_it_is_told(tmp_path: Path) -> None:
     }
 
 
-def test_the_file_of_the_flag_goes_before_that_of_the_variable(tmp_path: Path) -> None:
+def test_the_config_flag_takes_precedence_over_the_dkv_config_variable(tmp_path: Path) -> None:
     for name in ("flag", "variable"):
         (tmp_path / name).write_text(f'zone = "{name}"')
     environ = {"DKV_CONFIG": str(tmp_path / "variable")}
@@ -480,11 +490,11 @@ def test_an_empty_path_in_the_file_is_refused(name: str, text: str, tmp_path: Pa
         load({**LEAST, name: None, "config": file}, {})
 
 
-def test_an_empty_flag_or_variable_is_not_given() -> None:
+def test_an_empty_flag_or_variable_is_treated_as_unset() -> None:
     assert load({**LEAST, "token_file": ""}, {"DKV_TLS_CA": ""}) == load(LEAST, {})
 
 
-def test_a_blank_flag_or_variable_names_the_working_directory() -> None:
+def test_a_whitespace_only_data_dir_means_the_working_directory() -> None:
     """A node that was started so has its data there."""
     here = load({**LEAST, "data_dir": "."}, {})
     assert load({**LEAST, "data_dir": " "}, {}) == here
@@ -500,7 +510,7 @@ def test_times_take_units_and_other_numbers_do_not() -> None:
 
 
 @pytest.mark.parametrize("name", ["id", "rest", "join", "gossip_label", "zone", "groups", "log_level", "autopilot"])
-def test_a_refusal_shows_the_beginning_of_its_value(name: str) -> None:
+def test_an_error_about_a_long_value_shows_only_its_beginning(name: str) -> None:
     with pytest.raises(StartupError, match=r"'a\\nb{62}'…"):
         load({**LEAST, name: "a\n" + "b" * 5000}, {})
 

@@ -36,12 +36,12 @@ from tests.dkv.membership_stage import N1, N2, N3, N4
         ({"raft": "127.0.0.1:0"}, "port 0"),
     ],
 )
-def test_bad_rows(changes: dict[str, str], says: str) -> None:
+def test_a_member_record_with_an_invalid_field_is_refused(changes: dict[str, str], says: str) -> None:
     with pytest.raises(BadRequest, match=says):
         checked(MemberInfo(**{field: getattr(N4, field) for field in ("identity", "name", "rest", "raft")} | changes))
 
 
-def test_hints_serve_until_the_rows_are_complete() -> None:
+def test_saved_member_hints_are_used_until_the_replicated_member_list_is_complete() -> None:
     directory = Directory(N1, [N2, N3])
     assert [info.name for info in directory.members()] == ["n2", "n3"]
     moved = MemberInfo(N2.identity, N2.name, "127.0.0.1:1", "127.0.0.1:2")
@@ -57,7 +57,7 @@ def test_hints_serve_until_the_rows_are_complete() -> None:
     assert directory.hint(None) is None
 
 
-def test_gossip_knows_best_where_and_the_rows_who() -> None:
+def test_gossip_updates_member_addresses_but_does_not_change_who_is_a_member() -> None:
     directory = Directory(N1, [N2, N3])
     moved = MemberInfo(N2.identity, N2.name, "127.0.0.1:1", "127.0.0.1:2")
     assert directory.hear([N1, moved, N4])
@@ -83,12 +83,12 @@ def test_gossip_knows_best_where_and_the_rows_who() -> None:
     assert hint.rest == N2.rest
 
 
-def test_rows_that_are_no_members_are_ignored() -> None:
+def test_members_in_ignores_system_rows_that_are_not_member_records() -> None:
     value = '{"identity":"n1.0000000a","name":"n1","rest":"127.0.0.1:30001","raft":"127.0.0.1:50001"}'
     assert members_in({key_of(N1.identity): Row(value, 1), "\x00other": Row("1", 1)}) == [N1]
 
 
-def test_hints_survive_a_restart(tmp_path: Path) -> None:
+def test_saved_member_hints_are_loaded_again_and_a_damaged_file_gives_none(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
     assert load_hints(path) == []
     path.write_bytes(encode_hints([N1, N2]))
@@ -97,7 +97,7 @@ def test_hints_survive_a_restart(tmp_path: Path) -> None:
     assert load_hints(path) == []
 
 
-def test_an_empty_directory_leaves_the_hints_alone(tmp_path: Path) -> None:
+def test_an_empty_member_list_does_not_overwrite_the_hints_file(tmp_path: Path) -> None:
     """A founder stopped before its own row is there must find its former ports again."""
     begun: list[object] = []
     HintsFile(tmp_path / "members.json", lambda work, done: begun.append(work)).remember([])
@@ -120,14 +120,14 @@ def test_hints_are_written_one_at_a_time_and_the_last_ones_win(tmp_path: Path) -
         file.remember([N2]) or begun.pop()[1](ValueError("bug"))
 
 
-def test_names_in_identities() -> None:
+def test_name_in_returns_the_node_name_of_an_identity() -> None:
     assert [name_in(identity) for identity in ("n1.0000000a", "n1")] == ["n1", "n1"]
 
 
 # Whom a newcomer was told to join: kept from its first start on.
 
 
-def test_what_was_told_once_is_told_again(tmp_path: Path) -> None:
+def test_join_targets_are_remembered_for_a_later_start_without_join(tmp_path: Path) -> None:
     path = tmp_path / "join.json"
     assert recall_targets(path, [], OS_FILES) == ()
     assert not path.exists()
@@ -138,20 +138,20 @@ def test_what_was_told_once_is_told_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"[", b"{}", b"[1]", b"\xff"])
-def test_whoever_cannot_know_does_not_found(tmp_path: Path, content: bytes) -> None:
+def test_an_unreadable_join_file_fails_the_start_instead_of_founding_a_cluster(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "join.json"
     path.write_bytes(content)
     with pytest.raises(StartupError, match="has no readable list of members to join"):
         recall_targets(path, [], OS_FILES)
 
 
-def test_what_cannot_be_kept_is_not_begun(tmp_path: Path) -> None:
+def test_startup_fails_if_the_join_targets_cannot_be_saved(tmp_path: Path) -> None:
     with pytest.raises(StartupError, match=r"join\.json"):
         recall_targets(tmp_path / "missing" / "join.json", ["127.0.0.1:1"], OS_FILES)
 
 
 @pytest.mark.slow
-def test_no_flipped_bit_makes_a_hint_name_a_stranger(tmp_path: Path) -> None:
+def test_a_flipped_bit_in_the_hints_file_never_yields_a_wrong_member(tmp_path: Path) -> None:
     path = tmp_path / "members.json"
     path.write_bytes(encode_hints([N1]))
     whole = path.read_bytes()
@@ -160,7 +160,7 @@ def test_no_flipped_bit_makes_a_hint_name_a_stranger(tmp_path: Path) -> None:
         assert load_hints(path) in ([], [N1])
 
 
-def test_a_recorded_move_overrides_a_replayed_row_until_the_rows_are_complete() -> None:
+def test_a_recorded_address_change_overrides_replayed_rows_until_they_are_complete() -> None:
     moved = MemberInfo(N2.identity, N2.name, "127.0.0.9:1", "127.0.0.9:2")
     directory = Directory(N1, [N2], [moved])
     directory.follow([N1, N2], complete=False)

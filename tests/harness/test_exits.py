@@ -31,13 +31,17 @@ ENDS: dict[str, tuple[Callable[[bool], int], int]] = {
 
 @pytest.mark.parametrize("as_json", [False, True])
 @pytest.mark.parametrize(("work", "expected"), ENDS.values(), ids=ENDS)
-def test_how_a_verdict_ends(work: Callable[[bool], int], expected: int, as_json: bool) -> None:
+def test_each_result_or_error_of_a_command_maps_to_its_exit_code(
+    work: Callable[[bool], int], expected: int, as_json: bool
+) -> None:
     with pytest.raises(SystemExit) as end:
         ended(work, as_json)
     assert end.value.code == expected
 
 
-def test_trouble_beside_a_verdict_hides_no_violation(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_to_write_the_report_does_not_hide_the_exit_code_of_a_violation(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     results = Results()
     assert [results.code(verdict) for verdict in (0, 1, 2)] == [0, 1, 2]
     with results.writing("the report"):

@@ -126,7 +126,7 @@ def flaws(path: Path) -> list[str]:
 
 
 @pytest.mark.slow
-def test_what_messages_advise_exists_and_they_end_once() -> None:
+def test_messages_name_only_existing_commands_and_options_and_have_no_double_period() -> None:
     found = [f"{path.relative_to(ROOT)}: {flaw}" for path in sorted(ROOT.rglob("*.py")) for flaw in flaws(path)]
     assert not found, "\n".join(found)
 
@@ -142,7 +142,9 @@ def test_what_messages_advise_exists_and_they_end_once() -> None:
         ("with `--network hook` it works", ("chaos",), []),
     ],
 )
-def test_the_test_sees_what_is_wrong(text: str, readers: tuple[str, ...], expected: list[str]) -> None:
+def test_the_message_check_detects_unknown_commands_and_options(
+    text: str, readers: tuple[str, ...], expected: list[str]
+) -> None:
     assert unknown(text, readers) == expected
 
 
@@ -156,11 +158,11 @@ def test_the_test_sees_what_is_wrong(text: str, readers: tuple[str, ...], expect
         ("f\"it failed: {str(error).rstrip('.')}. Try again\"", 0),
     ],
 )
-def test_a_second_full_stop_is_seen(source: str, expected: int) -> None:
+def test_the_message_check_detects_a_double_period(source: str, expected: int) -> None:
     assert len(double_stops(ast.parse(source, mode="eval").body)) == expected
 
 
-def test_every_part_named_above_is_there() -> None:
+def test_the_paths_and_commands_that_the_message_check_relies_on_exist() -> None:
     assert [part for part in VERBS if not (ROOT / part).exists()] == []
     assert isinstance(verbs, click.Group)
     assert {"up", "status", "slow"} <= set(CLUSTERS)

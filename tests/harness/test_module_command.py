@@ -13,7 +13,7 @@ pytestmark = pytest.mark.real_starts
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("module", "arguments"), [("dkv_harness", ("--help",)), ("dkv", ("--help",))])
-def test_beside_somebody_elses_packages(
+def test_our_modules_run_in_a_directory_with_foreign_packages_of_the_same_name(
     module: str, arguments: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for package in ("harness", "dkv"):
@@ -25,6 +25,6 @@ def test_beside_somebody_elses_packages(
     assert done.returncode == 0, done.stderr
 
 
-def test_in_a_checkout_its_own_modules_are_meant(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inside_a_checkout_the_module_command_uses_the_modules_of_the_checkout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(Path(__file__).parent.parent.parent)
     assert "-P" not in module_command("dkv")

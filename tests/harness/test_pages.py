@@ -39,7 +39,7 @@ ODD_FROM_EVEN = between([NODES[::2], NODES[1::2]])
         ({"began": "2026-12-28T09:39:57+00:00"}, "began 2026-12-28 09:39:57 UTC"),
     ],
 )
-def test_fields_are_put_into_words(given: dict[str, object], words: str) -> None:
+def test_data_fields_are_formatted_as_readable_text(given: dict[str, object], words: str) -> None:
     assert fields.in_words(given) == words
 
 
@@ -52,11 +52,11 @@ def test_fields_are_put_into_words(given: dict[str, object], words: str) -> None
         (frozenset(product(NODES[1:], ["n1"])), "n2..n25 ↛ n1"),
     ],
 )
-def test_many_cuts_are_told_by_their_sides(cuts: frozenset[tuple[str, str]], words: str) -> None:
+def test_many_cut_links_are_summarised_as_groups_of_nodes(cuts: frozenset[tuple[str, str]], words: str) -> None:
     assert Broken(cuts).sentences() == [f"cut: {words}"]
 
 
-def test_the_sides_name_each_link_once() -> None:
+def test_the_summary_of_cut_links_covers_each_link_exactly_once() -> None:
     rng = Random(1)
     for _ in range(300):
         links, told = rng.sample([*permutations(NODES[:5], 2)], rng.randrange(13, 20)), []
@@ -89,7 +89,7 @@ def large_live_page() -> str:
     return server.render(server.First(dashboard, [], "", ""), "", assets)
 
 
-def test_the_longest_stall_is_marked_and_p99_lies_on_top() -> None:
+def test_the_load_page_marks_the_longest_stall_and_draws_the_p99_line_on_top() -> None:
     page = results.page(large_load(), {"timeline": ""})
     assert re.findall("<mark>(.*?)</mark>", page) == ["700 ms"]
     assert page.index("<title>longest") < page.index("<title>p99")
@@ -99,7 +99,7 @@ def test_the_longest_stall_is_marked_and_p99_lies_on_top() -> None:
     assert all(f">{name}</text>" in behind_a_click for name in NODES)
 
 
-def test_a_kept_chart_needs_no_stylesheet() -> None:
+def test_a_standalone_svg_chart_needs_no_stylesheet() -> None:
     assert not re.search(r"var\(|light-dark", theme.standalone(chart.svg(large_load().timeline)))
 
 

@@ -38,7 +38,7 @@ def deploy(tmp_path: Path) -> Iterator[Deploy]:
         assert "Traceback" not in log.read_text()
 
 
-def test_systemd_on_ipv6_with_names_that_come_late_and_go_stale(deploy: Deploy) -> None:
+def test_the_systemd_example_works_on_ipv6_with_late_and_stale_dns_records(deploy: Deploy) -> None:
     site = deploy(examples.systemd("[::]"), IPV6, IPV4)
     site.start("n1", "n2", "n3")
     eventually(lambda: all("waiting for it" in site.log(name) for name in site.nodes), True)
@@ -56,7 +56,7 @@ def test_systemd_on_ipv6_with_names_that_come_late_and_go_stale(deploy: Deploy) 
     assert not any("autopilot: remove" in site.log(name) for name in site.nodes)
 
 
-def test_compose_comes_up_again_at_other_addresses(deploy: Deploy) -> None:
+def test_the_compose_example_restarts_with_its_data_at_new_addresses(deploy: Deploy) -> None:
     site = deploy(examples.compose(), IPV4)
     site.start("n1", "n2", "n3")
     site.publish()
@@ -71,7 +71,7 @@ def test_compose_comes_up_again_at_other_addresses(deploy: Deploy) -> None:
     assert site.run_inside("n3", "dkv", "get", "colour", *PATIENTLY) == "green"
 
 
-def test_kubernetes_moves_one_pod_then_all_and_loses_the_first_volume(deploy: Deploy) -> None:
+def test_the_kubernetes_example_survives_moved_pods_and_the_loss_of_the_first_volume(deploy: Deploy) -> None:
     site = deploy(examples.kubernetes(), IPV4)
     (container,) = examples.spec("StatefulSet")["template"]["spec"]["containers"]
     probes = [container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("startup", "liveness", "readiness")]
@@ -100,7 +100,7 @@ def test_kubernetes_moves_one_pod_then_all_and_loses_the_first_volume(deploy: De
     assert site.run_inside("dkv-0", "dkv", "get", "colour", *PATIENTLY) == "green"
 
 
-def test_the_recovery_pod_sees_a_volume_as_its_node_does() -> None:
+def test_the_recovery_pod_mounts_the_data_volume_like_a_regular_node() -> None:
     pods = examples.spec("StatefulSet")
     node = pods["template"]["spec"]
     recovery = yaml.safe_load((examples.DEPLOY / "kubernetes-recover.yaml").read_text())["spec"]

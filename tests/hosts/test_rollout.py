@@ -38,13 +38,13 @@ def faults(**changes: Any) -> set[str]:
     return found
 
 
-def test_the_example_has_neither_fault_of_the_other_designs() -> None:
+def test_the_example_starts_and_keeps_its_majority_unlike_other_rollout_policies() -> None:
     assert faults() == set()
     assert faults(podManagementPolicy="OrderedReady") == {"never starts"}
     assert faults(updateStrategy={}) == {f"loses the majority while dkv-{down} is down" for down in (0, 1)}
 
 
-def test_the_budget_covers_the_pods() -> None:
+def test_the_pod_disruption_budget_selects_the_pods_of_the_stateful_set() -> None:
     labels = spec("StatefulSet")["template"]["metadata"]["labels"]
     assert spec("PodDisruptionBudget")["selector"]["matchLabels"] == labels
 
@@ -100,7 +100,7 @@ def test_the_script_stops_at_a_pod_that_stays_down(
 
 
 @needs_kubectl
-def test_the_script_does_nothing_without_the_budget(tmp_path: Path) -> None:
+def test_the_rollout_script_evicts_nothing_without_a_pod_disruption_budget(tmp_path: Path) -> None:
     cluster = example()
     cluster.template, cluster.budget = "new", None
     assert (roll_out(cluster, tmp_path, 6), cluster.deleted) == (1, [])

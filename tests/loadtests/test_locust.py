@@ -62,7 +62,7 @@ def locust(
 
 @pytest.mark.parametrize("processes", [(), ("--processes", "2")], ids=["one process", "two"])
 @pytest.mark.real_starts
-def test_a_quiet_run_has_no_failures_and_with_json_its_table_stands_beside_one_value(
+def test_a_fault_free_run_with_json_prints_one_json_value_and_its_table_on_stderr(
     cluster: Path, processes: tuple[str, ...]
 ) -> None:
     run = locust(cluster, "--json", "--dkv-timeout", str(RUN_S), *processes, stderr=subprocess.PIPE)
@@ -76,7 +76,7 @@ def test_a_quiet_run_has_no_failures_and_with_json_its_table_stands_beside_one_v
 
 
 @pytest.mark.real_starts
-def test_the_users_come_with_the_package(cluster: Path, tmp_path: Path) -> None:
+def test_the_packaged_locust_users_work_in_a_project_outside_the_checkout(cluster: Path, tmp_path: Path) -> None:
     """In a project that has a folder of load tests of its own, and nothing of this checkout."""
     project = tmp_path / "project"
     (project / "loadtests").mkdir(parents=True)
@@ -120,7 +120,7 @@ for user in (kv_mixed.MixedUser, kv_read.ReadHeavyUser, kv_watch.WatchUser, kv_w
     assert done.returncode == 0, done.stderr
 
 
-def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path, tmp_path: Path) -> None:
+def test_a_dead_leader_causes_failures_listed_by_code_and_the_run_continues(cluster: Path, tmp_path: Path) -> None:
     loads = tmp_path / "loads"
     until = f"open({str(loads)!r}, 'w').close() or (env.stats.num_failures and env.stats.num_requests > 500)"
     run = locust(cluster, "WriteHeavyUser", until=until)
@@ -135,7 +135,7 @@ def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path, tm
     assert codes <= {"UNREACHABLE", "UNKNOWN_OUTCOME", "NO_LEADER", "TIMEOUT", "NOT_LEADER"}
 
 
-def test_a_node_that_was_dead_before_costs_no_failure(cluster: Path) -> None:
+def test_a_follower_that_died_before_the_run_causes_no_failures(cluster: Path) -> None:
     harness(cluster, "kill", "follower")
     run = locust(cluster, "--dkv-timeout", str(RUN_S), "-u", "30", "-r", "30", "ReadHeavyUser", until=SOME_READS)
     out, _ = run.communicate(timeout=RUN_S)
@@ -143,7 +143,7 @@ def test_a_node_that_was_dead_before_costs_no_failure(cluster: Path) -> None:
     assert (run.returncode, "no failures" in out) == (0, True), out
 
 
-def test_without_a_cluster_it_says_what_to_do(tmp_path: Path) -> None:
+def test_a_run_without_a_cluster_fails_and_explains_how_to_start_one(tmp_path: Path) -> None:
     run = locust(tmp_path / "none")
     out, _ = run.communicate(timeout=RUN_S)
     assert run.returncode == 1

@@ -63,7 +63,7 @@ def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
         run.tasks.kill()  # Else its greenlets would ask these addresses as soon as a later test lets gevent run.
 
 
-def test_host_and_flags_are_those_of_the_test_that_starts(make: Make) -> None:
+def test_host_and_flags_are_read_again_at_the_start_of_each_test(make: Make) -> None:
     run = make()
     assert (run.environment.host, run.value) == ("http://127.0.0.1:1", "vvv")
     run.begin()
@@ -77,7 +77,9 @@ def test_host_and_flags_are_those_of_the_test_that_starts(make: Make) -> None:
     ("host", "keys", "told"),
     [("nowhere", 5, "not the address"), ("", 0, "--dkv-keys 0: expected")],
 )
-def test_a_test_that_makes_no_sense_is_a_failure_and_loads_nothing(make: Make, host: str, keys: int, told: str) -> None:
+def test_a_test_with_an_invalid_host_or_key_count_fails_before_any_load(
+    make: Make, host: str, keys: int, told: str
+) -> None:
     run = make()
     run.environment.host, run.options.dkv_keys = host, keys
     with pytest.raises(GreenletExit):
@@ -90,7 +92,7 @@ def test_a_test_that_makes_no_sense_is_a_failure_and_loads_nothing(make: Make, h
     ("option", "value"),
     [("zipf", math.nan), ("zipf", -1.0), ("value_size", -1), ("think_time", math.inf), ("timeout", 0.0)],
 )
-def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
+def test_a_numeric_option_outside_its_range_is_refused(make: Make, option: str, value: float) -> None:
     run = make()
     setattr(run.options, f"dkv_{option}", value)
     with pytest.raises(GreenletExit):
@@ -126,7 +128,7 @@ def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> Non
     ("is_terminal", "ci", "nodes", "started"),
     [(True, "", None, [3]), (False, "true", 5, [5]), (False, "", None, []), (True, "true", None, [])],
 )
-def test_a_cluster_is_started_for_a_person_or_by_its_flag(
+def test_a_temporary_cluster_is_started_at_a_terminal_or_with_the_dkv_nodes_flag(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_terminal: bool, ci: str, nodes: int, started: list
 ) -> None:
     run, counts = make(), []
@@ -155,7 +157,9 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
         ({"config_users": [[{"user_class_name": "Rare", "weight": 2}]]}, ["Usual", "Rare"]),
     ],
 )
-def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], names: list[str]) -> None:
+def test_opt_in_user_classes_run_only_if_selected_by_name_or_file(
+    make: Make, options: dict[str, Any], names: list[str]
+) -> None:
     from dkv_harness.load.pacing.choices import drop_unnamed_users
 
     users = [type("Usual", (), {}), type("Rare", (), {"only_by_name_or_file": "rare.py"})]
@@ -174,7 +178,7 @@ def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], nam
         (False, {}, True, (None, None)),
     ],
 )
-def test_only_the_form_proposes_a_number_of_users(make, page, given, is_ours, proposed) -> None:
+def test_a_default_user_count_is_proposed_only_in_the_web_form(make, page, given, is_ours, proposed) -> None:
     from dkv_harness.load.pacing.choices import propose_users
 
     options = SimpleNamespace(**{"num_users": None, "spawn_rate": None} | given)
@@ -183,7 +187,7 @@ def test_only_the_form_proposes_a_number_of_users(make, page, given, is_ours, pr
     assert (options.num_users, options.spawn_rate) == proposed
 
 
-def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> None:
+def test_a_paused_node_is_recorded_while_a_poll_is_still_waiting_for_it(make: Make) -> None:
     run = make()
     run.environment.runner, run.environment.web_ui = SimpleNamespace(user_count=0), object()
     run.cluster.poll = lambda: gevent.sleep(3_600)
@@ -214,7 +218,7 @@ SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
         (f"{NODE},127.0.0.1:2", SHOP, True, SHOP),
     ],
 )
-def test_an_ordinary_user_keeps_its_host(
+def test_a_user_that_is_not_a_kv_user_keeps_its_own_host(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, flag: str, own: str, with_ours: bool, used: str
 ) -> None:
     from dkv_harness.load.users.user import KvUser
@@ -253,13 +257,17 @@ def test_a_test_with_a_requirement_must_reach_its_planned_end(make: Make, option
 
 
 @pytest.mark.parametrize(("exception", "code"), [(TimeoutError(), "TimeoutError"), (Exception(), "FAILED")])
-def test_a_failure_without_a_message_is_a_failure(make: Make, exception: Exception, code: str) -> None:
+def test_an_exception_without_a_message_is_still_recorded_as_a_failure(
+    make: Make, exception: Exception, code: str
+) -> None:
     run = make()
     run.record("/cart", 1.5, exception)
     assert run.latencies.failures == {("/cart", code): 1}
 
 
-def test_the_run_time_counts_from_before_a_slow_listener(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_run_time_includes_the_time_of_a_slow_test_start_listener(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run, now_s = make(dkv_require="failures=0", run_time=600), [0.0]
     monkeypatch.setattr("time.monotonic", lambda: now_s[-1])
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
@@ -273,7 +281,9 @@ def test_the_run_time_counts_from_before_a_slow_listener(make: Make, monkeypatch
 
 
 @pytest.mark.parametrize(("resets", "causes"), [(False, {Cause.UNCOUNTED, Cause.FAILURES}), (True, set())])
-def test_a_locustfile_may_count_and_reset_without_events(make: Make, resets: bool, causes: set[Cause]) -> None:
+def test_the_verdict_follows_errors_logged_and_resets_made_directly_in_locust_stats(
+    make: Make, resets: bool, causes: set[Cause]
+) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     run.begin()
@@ -288,7 +298,7 @@ def test_a_locustfile_may_count_and_reset_without_events(make: Make, resets: boo
     assert run.verdict.causes == causes
 
 
-def test_a_listener_that_prepares_data_may_reset_its_requests(make: Make) -> None:
+def test_a_reset_during_data_preparation_discards_the_failures_so_far(make: Make) -> None:
     run = make()
     run.starting()
     run.record("/old-cart", 1.5, "not found")
@@ -310,7 +320,7 @@ def test_an_exception_fails_only_its_own_test(make: Make, monkeypatch: pytest.Mo
     assert causes == [{Cause.LISTENER_RAISED}, set()]
 
 
-def test_the_time_of_a_test_lasts_as_long_as_its_workers_send(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_measured_window_lasts_as_long_as_workers_are_sending(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     from dkv_harness.load.roles.coordinating import MasterRun
     from dkv_harness.load.roles.sending import WorkerRun
 
@@ -325,7 +335,7 @@ def test_the_time_of_a_test_lasts_as_long_as_its_workers_send(make: Make, monkey
 
 
 @pytest.mark.parametrize("has_login", [False, True])
-def test_a_typed_host_gets_the_token_only_behind_a_login(
+def test_a_host_typed_into_the_web_ui_gets_the_token_only_if_the_ui_has_a_login(
     make: Make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_login: bool
 ) -> None:
     def tokens_of(host: str) -> set[str | None]:
@@ -345,7 +355,7 @@ def test_a_typed_host_gets_the_token_only_behind_a_login(
         assert tokens_of("http://127.0.0.1:2") == {"open-sesame"}
 
 
-def test_the_page_gives_our_users_no_proxy(make: Make) -> None:
+def test_the_web_ui_refuses_to_set_a_proxy_for_dkv_users(make: Make) -> None:
     from dkv_harness.load.pages import page
 
     environment = make().environment
@@ -386,7 +396,7 @@ def test_the_members_and_their_health_are_known_before_each_test(make: Make, mon
 
 
 @pytest.mark.parametrize("late", ["exception", "failure"])
-def test_what_goes_wrong_after_a_pages_verdict_still_sets_the_exit_code(
+def test_an_error_after_the_verdict_of_a_web_ui_test_still_sets_the_exit_code(
     make: Make, monkeypatch: pytest.MonkeyPatch, late: str
 ) -> None:
     run = make()
@@ -405,7 +415,7 @@ def test_what_goes_wrong_after_a_pages_verdict_still_sets_the_exit_code(
 
 
 @pytest.mark.parametrize(("held_s", "resets"), [(0, [True, False]), (3_600, [True, True])])
-def test_a_level_that_is_held_ends_the_rise(
+def test_statistics_are_no_longer_reset_once_a_user_count_has_been_held(
     make: Make, monkeypatch: pytest.MonkeyPatch, held_s: float, resets: list[bool]
 ) -> None:
     monkeypatch.setattr("dkv_harness.load.roles.coordinating.HOLD_S", held_s)
@@ -421,7 +431,7 @@ def test_a_level_that_is_held_ends_the_rise(
     assert found == resets
 
 
-def test_a_run_that_a_user_creates_begins_although_that_user_is_killed(
+def test_a_run_created_by_a_user_greenlet_begins_even_if_that_greenlet_is_killed(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from dkv_harness.load import run as installing
@@ -447,7 +457,7 @@ def test_a_test_that_ends_during_its_preparation_fails(make: Make) -> None:
     assert run.environment.process_exit_code == 1
 
 
-def test_a_shape_that_rises_during_the_events_resets_none_of_their_failures(make: Make) -> None:
+def test_an_increase_of_users_during_events_does_not_reset_their_failures(make: Make) -> None:
     run = make()
     run._leaves_out_rise = True
     run.begin()
@@ -473,7 +483,9 @@ def test_a_test_that_a_listener_ends_at_its_start_fails(make: Make, passed: int,
     assert run.environment.process_exit_code == code
 
 
-def test_an_exception_that_ends_the_start_keeps_locusts_exit_code(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exception_during_the_start_of_a_test_keeps_locusts_exit_code(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run = make()
     run.starting()
     monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
@@ -481,7 +493,7 @@ def test_an_exception_that_ends_the_start_keeps_locusts_exit_code(make: Make, mo
     assert run.environment.process_exit_code == 2
 
 
-def test_the_keys_are_not_written_through_a_silent_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_preload_does_not_use_an_unresponsive_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     run, client = make(), MagicMock()
     monkeypatch.setattr("dkv_harness.load.cluster.dkv_cluster.Client", client)
     run.health.checked("127.0.0.1:1", 0)
@@ -509,7 +521,7 @@ def test_a_defect_of_dkv_is_not_blamed_on_the_locustfile(
     assert (run.verdict.causes, run.environment.process_exit_code) == ({Cause.DEFECT}, 1)
 
 
-def test_a_kill_that_breaks_a_lock_of_threading_is_no_defect(make: Make) -> None:
+def test_killing_a_task_inside_a_threading_lock_is_not_reported_as_a_defect(make: Make) -> None:
     from gevent import GreenletExit
 
     def poll() -> None:
@@ -521,7 +533,9 @@ def test_a_kill_that_breaks_a_lock_of_threading_is_no_defect(make: Make) -> None
     assert isinstance(make().tasks.spawn(poll).get(), GreenletExit)
 
 
-def test_the_measured_time_lies_between_the_locustfiles_listeners(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_measured_window_excludes_the_start_and_stop_listeners_of_the_locustfile(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def send_for_a_second() -> None:
         clock.now_s += 1
         run.record("/cart", 1.5)
@@ -539,7 +553,7 @@ def test_the_measured_time_lies_between_the_locustfiles_listeners(make: Make, mo
     assert (run.window.seconds, run.window.rate_per_s, run.latencies.successes()) == (1, 1, 4)
 
 
-def test_the_host_of_our_users_class_names_the_cluster(make: Make) -> None:
+def test_the_host_attribute_of_a_kv_user_class_selects_the_cluster(make: Make) -> None:
     from dkv_harness.load.users.user import KvUser
 
     user = type("Ours", (KvUser,), {"host": "127.0.0.1:1,127.0.0.1:2"})
@@ -585,7 +599,9 @@ def test_the_table_of_nodes_omits_the_load_after_the_measurement(make: Make, cap
     assert "127.0.0.1:2 0 0.0%" in " ".join(capsys.readouterr().out.split())
 
 
-def test_a_suspend_gives_a_warning_and_is_in_no_duration(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_suspend_causes_a_warning_and_is_excluded_from_the_duration(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
     run.begin()
@@ -603,7 +619,9 @@ def test_a_suspend_gives_a_warning_and_is_in_no_duration(make: Make, monkeypatch
     ("words", "share", "why_not"),
     [([], 0.1, "only if --dkv-keys is given"), (["--dkv-keys=10000"], 0.84, ""), (["--dkv-keys=10000"], 0.85, "85%")],
 )
-def test_much_data_is_preloaded_on_request_if_it_fits(make: Make, words: list, share: float, why_not: str) -> None:
+def test_a_large_data_set_is_preloaded_only_on_request_and_if_it_fits_the_quota(
+    make: Make, words: list, share: float, why_not: str
+) -> None:
     from dkv_harness.load.cluster.preload import Preload
 
     flags.add_flags(parser := ArgumentParser())
@@ -622,7 +640,9 @@ def test_much_data_is_preloaded_on_request_if_it_fits(make: Make, words: list, s
         (["--dkv-keys=10k"], True, False, False, None),
     ],
 )
-def test_own_users_get_the_given_keys_on_a_testbed(make: Make, words, is_testbed, is_kv_user, is_filled, counted):
+def test_explicitly_given_keys_are_preloaded_for_custom_users_on_a_testbed(
+    make: Make, words, is_testbed, is_kv_user, is_filled, counted
+):
     from dkv_harness.load.cluster.preload import Preload
 
     flags.add_flags(parser := ArgumentParser())
@@ -642,7 +662,7 @@ def test_keys_are_not_counted_if_no_node_is_ready(make: Make, monkeypatch: pytes
     assert not client.called
 
 
-def test_users_that_stop_by_themselves_are_observed(make: Make) -> None:
+def test_users_that_stop_early_are_recorded_in_the_observed_load(make: Make) -> None:
     from dkv_harness.load.counters.ledger import Users
 
     run = make(run_time=600)
@@ -656,7 +676,9 @@ def test_users_that_stop_by_themselves_are_observed(make: Make) -> None:
     assert (load.asked.users, load.observed.users, load.observed.idle_s) == (5, 3, pytest.approx(9))
 
 
-def test_a_worker_times_its_masters_heartbeat_itself(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_worker_quits_by_its_own_timer_when_the_masters_heartbeat_stops(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from dkv_harness.load.roles import workers
 
     monkeypatch.setattr(workers, "MASTER_HEARTBEAT_TIMEOUT", 0.01)

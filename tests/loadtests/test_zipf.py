@@ -21,7 +21,7 @@ def test_ranks_are_within_bounds(count: int, exponent: float, seed: int) -> None
 
 
 @pytest.mark.parametrize(("exponent", "rank"), [(0.0, 0), (0.0, 9), (0.99, 0), (0.99, 1), (2.0, 0), (2.0, 3)])
-def test_frequencies_follow_the_law(exponent: float, rank: int) -> None:
+def test_rank_frequencies_follow_the_zipf_distribution(exponent: float, rank: int) -> None:
     rng, zipf = random.Random(42), Zipf(10, exponent)
     drawn = Counter(zipf.draw(rng) for _ in range(DRAWS))
     expected = (rank + 1) ** -exponent / sum((other + 1) ** -exponent for other in range(10))
@@ -35,7 +35,7 @@ def test_the_same_seed_draws_the_same_ranks() -> None:
 
 
 @pytest.mark.parametrize(("count", "exponent"), [(0, 1.0), (10, -0.1)])
-def test_nonsense_is_refused(count: int, exponent: float) -> None:
+def test_an_invalid_count_or_exponent_is_refused(count: int, exponent: float) -> None:
     with pytest.raises(ValueError, match="Zipf needs"):
         Zipf(count, exponent)
 

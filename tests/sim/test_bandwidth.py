@@ -62,7 +62,7 @@ def test_a_write_that_outlasts_the_election_timeout_causes_no_election():
     assert stage[A].term == 1
 
 
-def test_arriving_bytes_confirm_no_read():
+def test_partly_received_messages_keep_the_leader_but_do_not_confirm_a_read():
     stage = LimitedStage()
     stage.isolate(A)
     read = stage.read(A, "k")
@@ -76,7 +76,7 @@ def test_arriving_bytes_confirm_no_read():
 
 
 @pytest.mark.parametrize(("size_bytes", "queued_s"), [(100, 0), (600_000, 3)])
-def test_a_hung_leader_is_replaced_once_its_bytes_have_arrived(size_bytes, queued_s):
+def test_a_hung_leader_is_replaced_once_its_queued_bytes_have_been_delivered(size_bytes, queued_s):
     stage = LimitedStage()
     stage.write(A, "k", padding=size_bytes)
     stage.turn(A)
@@ -84,7 +84,7 @@ def test_a_hung_leader_is_replaced_once_its_bytes_have_arrived(size_bytes, queue
     assert stage[B].leader in (B, C)
 
 
-def test_a_returning_follower_gets_each_entry_once_through_a_short_queue():
+def test_a_returning_follower_catches_up_without_resent_entries_or_a_long_send_queue():
     stage = LimitedStage()
     stage.crash(C)
     stage.fill(100, 100_000)
@@ -102,7 +102,7 @@ def test_a_returning_follower_gets_each_entry_once_through_a_short_queue():
     assert not stage[A].leadership.is_filling_link()
 
 
-def test_a_follower_gets_a_whole_window_during_one_slow_flush():
+def test_a_follower_receives_a_full_replication_window_during_one_slow_flush():
     stage = LimitedStage()
     stage.crash(C)
     stage.fill(100, 100_000)

@@ -39,7 +39,7 @@ def go_on_beside_commit(stage, sender, me):
     return send_early(stage, me)
 
 
-def test_a_leader_answers_only_what_its_disk_has_and_sends_no_heartbeat(stage):
+def test_during_a_flush_a_leader_acknowledges_only_durable_writes_and_sends_no_heartbeat(stage):
     flushed = stage.write(A, "flushed")
     stage.turn(A)
     stage.deliver(A, B)
@@ -54,7 +54,7 @@ def test_a_leader_answers_only_what_its_disk_has_and_sends_no_heartbeat(stage):
     stage.reckon()
 
 
-def test_a_lone_voter_waits_for_its_own_disk():
+def test_a_single_voter_acknowledges_a_write_only_after_its_own_flush():
     stage = Stage(A)
     stage.run(2.0)
     write = stage.write(A, "colour")
@@ -63,7 +63,7 @@ def test_a_lone_voter_waits_for_its_own_disk():
     assert not write.ended
 
 
-def test_a_follower_that_reads_is_told_of_a_commit_without_the_leaders_flush(stage):
+def test_a_reading_follower_learns_of_a_commit_while_the_leader_is_still_flushing(stage):
     stage[B].follower.note_local_reader()
     stage.write(A, "colour", "green")
     stage.turn(A)
@@ -77,7 +77,7 @@ def test_a_follower_that_reads_is_told_of_a_commit_without_the_leaders_flush(sta
     assert read.succeeded
 
 
-def test_a_follower_applies_for_a_read_while_it_flushes_a_later_entry(stage):
+def test_a_follower_applies_entries_for_a_read_while_it_flushes_a_later_entry(stage):
     stage.write(A, "colour", "green")
     stage.turn(A)
     stage.deliver(A, B)
@@ -93,7 +93,7 @@ def test_a_follower_applies_for_a_read_while_it_flushes_a_later_entry(stage):
     assert read.succeeded
 
 
-def test_a_leader_that_was_paused_may_step_down_beside_its_commit(stage):
+def test_a_leader_that_was_paused_may_step_down_while_its_flush_is_running(stage):
     stage.write(A, "flushed")
     stage.turn(A)
     stage.deliver(A, B)

@@ -31,7 +31,7 @@ def _without_logs() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_worlds_with_damage_keep_their_promises() -> None:
+def test_simulations_with_damaged_files_keep_their_invariants() -> None:
     total = Counter[str]()
     for seed in range(SEEDS):
         try:
@@ -44,7 +44,7 @@ def test_worlds_with_damage_keep_their_promises() -> None:
 
 
 @pytest.mark.slow
-def test_a_seed_is_the_same_world_in_every_process() -> None:
+def test_a_seed_gives_the_same_simulation_in_every_process() -> None:
     world = World(3, "damage")
     world.run()
     told = subprocess.check_output(
@@ -56,7 +56,7 @@ def test_a_seed_is_the_same_world_in_every_process() -> None:
     assert told.split()[-1] == world.fingerprint()
 
 
-def test_a_start_that_finds_damage_where_there_was_none_is_a_violation() -> None:
+def test_finding_damage_that_the_simulation_did_not_inject_is_a_violation() -> None:
     world = World(0, "damage")
     me = world.founders[0]
     world.crash(me)
@@ -66,28 +66,28 @@ def test_a_start_that_finds_damage_where_there_was_none_is_a_violation() -> None
     assert isinstance(raised.value.__cause__, Damaged)
 
 
-def test_a_bad_bit_in_the_journal_is_harmless_though_a_laggard_starts_first() -> None:
+def test_a_flipped_journal_bit_is_harmless_even_if_a_lagging_node_starts_first() -> None:
     assert not damage_stories.one_bad_bit(in_segment=False)
 
 
-def test_a_node_with_a_bad_bit_in_a_segment_elects_no_laggard_and_is_replaced() -> None:
+def test_a_node_with_a_flipped_segment_bit_elects_no_lagging_node_and_is_replaced() -> None:
     assert damage_stories.one_bad_bit(in_segment=True)
 
 
-def test_the_leader_exposes_a_directory_that_was_put_back() -> None:
+def test_the_leader_detects_a_data_directory_restored_from_an_old_copy() -> None:
     assert damage_stories.put_back()
 
 
-def test_the_leader_exposes_a_directory_that_was_put_back_to_a_longer_log() -> None:
+def test_the_leader_detects_a_data_directory_restored_from_an_old_copy_with_a_longer_log() -> None:
     assert damage_stories.put_back_to_a_longer_log()
 
 
-def test_a_segment_is_not_needed_before_its_generation_has_begun() -> None:
+def test_a_new_segment_may_be_lost_during_a_roll_before_its_generation_has_begun() -> None:
     assert damage_stories.segment_lost_within_a_roll() > 0
 
 
 @pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_a_mutant_is_found(rule: Rule) -> None:
+def test_disabling_any_damage_detection_rule_is_detected(rule: Rule) -> None:
     assert rule.missed() is not None

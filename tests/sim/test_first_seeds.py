@@ -27,43 +27,43 @@ def _without_logs():
 
 
 @pytest.mark.parametrize("seed", range(5))  # The fifth has limited bandwidth.
-def test_one_group(seed):
+def test_the_first_seeds_of_the_single_group_simulation_keep_the_invariants(seed):
     assert World(seed).run().total() > 0
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_one_group_with_damaged_files(seed):
+def test_the_single_group_simulation_with_damaged_files_keeps_the_invariants(seed):
     assert World(seed, "damage").run().total() > 0
 
 
 @pytest.mark.plain
 @pytest.mark.parametrize("seed", range(3))
-def test_sharding(seed):
+def test_the_first_seeds_of_the_sharding_simulation_keep_the_invariants(seed):
     assert ShardedWorld(seed).run().total() > 0
 
 
 @pytest.mark.plain
-def test_sharding_with_damaged_files():
+def test_the_sharding_simulation_with_damaged_files_keeps_the_invariants():
     assert ShardedWorld(0, **damages.PROFILE).run().total() > 0
 
 
 @pytest.mark.plain
 @pytest.mark.parametrize("seed", range(4))  # Every fourth is sharded.
-def test_membership_changes(seed):
+def test_the_first_seeds_of_the_membership_simulation_keep_the_invariants(seed):
     assert MembersWorld(seed).run().total() > 0
 
 
-def test_restoring_from_damaged_directories():
+def test_restoring_from_damaged_directories_gives_both_complete_and_partial_results():
     outcomes = {Trial(seed).run() for seed in range(30)}
     assert outcomes >= {"whole", "entries missing"}
 
 
-def test_converting_the_log_of_a_stopped_node():
+def test_converting_the_log_of_a_stopped_node_keeps_the_invariants():
     seed = conversion.ORIGINS.index("a stopped node")
     assert conversion.run(range(seed, seed + 1)).total() > 0
 
 
-def test_flipping_bits_of_the_journal(tmp_path):
+def test_flipped_bits_in_the_journal_cause_no_violation(tmp_path):
     results = list(sweep(tmp_path, moment="vote", file="journal", way="flipped bit", flips=BITS_PER_FLIP))
     assert results
     assert [result.told for result in results if result.outcome == FAILED] == []

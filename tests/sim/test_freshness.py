@@ -130,7 +130,7 @@ def test_a_new_leader_that_has_committed_nothing_does_not_make_a_state_fresh() -
 
 
 @pytest.mark.parametrize("lost", [(C, D, E), (A, D, E)], ids=["followers", "leader"])
-def test_a_current_follower_serves_a_long_bound_throughout_an_outage(lost: tuple[NodeId, ...]) -> None:
+def test_an_up_to_date_follower_serves_reads_with_a_long_freshness_bound_in_an_outage(lost: tuple[NodeId, ...]) -> None:
     stage = FreshStage(*FIVE)
     stage.isolate(*lost)
     for _ in range(3):
@@ -139,7 +139,7 @@ def test_a_current_follower_serves_a_long_bound_throughout_an_outage(lost: tuple
         assert read.succeeded
 
 
-def test_late_messages_do_not_become_fresh_when_they_stop() -> None:
+def test_delayed_messages_do_not_make_a_followers_state_fresh_once_they_stop_arriving() -> None:
     stage = FreshStage(A, B, C)
     stage.congest(B, 6)
     stage.crash(A, C)
@@ -147,7 +147,7 @@ def test_late_messages_do_not_become_fresh_when_they_stop() -> None:
     assert stage.fresh_read(B, 600).succeeded
 
 
-def test_congestion_that_is_over_does_not_count_in_a_later_outage() -> None:
+def test_past_congestion_does_not_reduce_freshness_in_a_later_outage() -> None:
     stage = FreshStage(A, B, C)
     stage.congest(B, 6)
     stage.heal()
@@ -156,7 +156,7 @@ def test_congestion_that_is_over_does_not_count_in_a_later_outage() -> None:
     assert stage.fresh_read(B, 2).succeeded
 
 
-def test_messages_after_a_cut_are_as_old_as_the_cut() -> None:
+def test_messages_delivered_after_a_stalled_link_count_as_old_as_the_stall() -> None:
     stage = FreshStage(A, B, C)
     stage.stall((A, B))
     stage.pass_time(0.3)

@@ -37,7 +37,7 @@ def test_one_heartbeat_in_three_is_answered():
 
 
 @pytest.mark.parametrize("options", [OPTIONS, TIGHT, SLOW], ids=["default", "tight", "slow"])
-def test_an_idle_leader_stays_and_hears_everybody_often(options):
+def test_an_idle_leader_keeps_its_term_and_has_recent_contact_with_every_follower(options):
     stage = idle(options)
     term = stage[A].term
     for _ in range(300):
@@ -46,7 +46,7 @@ def test_an_idle_leader_stays_and_hears_everybody_often(options):
         assert all(peer.last_contact_s <= CONTACT_S for peer in stage[A].status().peers.values())
 
 
-def test_after_a_lost_reply_the_next_heartbeat_asks():
+def test_after_a_lost_reply_the_next_heartbeat_requests_a_reply():
     stage = idle()
     stage.write(A, "k")
     stage.turn(A)
@@ -63,7 +63,7 @@ def test_a_leader_that_is_cut_off_while_idle_steps_down_in_time():
     assert not stage[A].is_leader
 
 
-def test_only_a_heartbeat_without_news_needs_no_turn():
+def test_only_a_heartbeat_that_changes_nothing_takes_the_idle_fast_path():
     stage = idle()
     follower, term, index = stage[B], stage[A].term, stage[A].applied_index
     heartbeat, deadline = (

@@ -30,7 +30,7 @@ def leadership_with_a_half_deaf_node() -> Stage:
     return stage
 
 
-def test_a_half_deaf_node_deposes_nobody() -> None:
+def test_a_node_that_stops_receiving_from_the_leader_does_not_depose_it() -> None:
     stage = leadership_with_a_half_deaf_node()
     assert (stage[A].is_leader, stage[A].term, stage[B].term) == (True, 1, 1)
     stage.reckon()
@@ -38,12 +38,12 @@ def test_a_half_deaf_node_deposes_nobody() -> None:
 
 
 @pytest.mark.plain
-def test_without_loyalty_a_half_deaf_node_deposes_the_leader() -> None:
+def test_without_leader_stickiness_a_node_that_misses_heartbeats_deposes_the_leader() -> None:
     with mock.patch.object(Candidate, "refuses_votes", False):
         assert leadership_with_a_half_deaf_node()[B].term > 1
 
 
-def test_a_node_that_hears_nobody_does_not_raise_its_term() -> None:
+def test_an_isolated_node_does_not_raise_its_term() -> None:
     """Pre-vote: however long it was away, its return costs no election."""
     stage = led_by_a(B, C)
     stage.isolate(B)
@@ -53,7 +53,7 @@ def test_a_node_that_hears_nobody_does_not_raise_its_term() -> None:
     assert (stage[A].is_leader, stage[A].term) == (True, 1)
 
 
-def test_a_node_that_slept_reads_its_post_before_it_stands() -> None:
+def test_a_node_that_was_paused_reads_queued_messages_before_starting_an_election() -> None:
     stage = led_by_a(B, C)
     stage.run(5.0, A, C)
     stage.turn(B)
@@ -62,14 +62,14 @@ def test_a_node_that_slept_reads_its_post_before_it_stands() -> None:
     assert stage[A].term == 1
 
 
-def test_a_leader_that_is_heard_but_hears_nobody_is_replaced_before_it_steps_down() -> None:
+def test_a_leader_that_can_send_but_not_receive_is_replaced_before_it_steps_down() -> None:
     stage = led_by_a(B, C)
     stage.stall((B, A), (C, A))
     stage.run(1.15)
     assert stage[B].is_leader or stage[C].is_leader
 
 
-def test_a_shorter_log_wins_no_pre_vote() -> None:
+def test_a_node_with_a_shorter_log_wins_no_pre_vote() -> None:
     stage = led_by_a(B, C)
     stage.isolate(C)
     write = stage.write(A, "x")
@@ -96,7 +96,7 @@ def deposed_and_told() -> Stage:
     return stage
 
 
-def test_a_deposed_leader_is_told_and_stops() -> None:
+def test_a_deposed_leader_learns_the_higher_term_and_refuses_writes() -> None:
     stage = deposed_and_told()
     assert (stage[A].is_leader, stage[A].term) == (False, 2)
     refused = stage.write(A, "x")
@@ -106,7 +106,7 @@ def test_a_deposed_leader_is_told_and_stops() -> None:
 
 
 @pytest.mark.plain
-def test_without_the_answer_it_goes_on_for_a_while() -> None:
+def test_a_deposed_leader_keeps_leading_for_a_while_if_no_node_reports_the_higher_term() -> None:
     def silent(self: Candidate, sender: str, term: int) -> bool:
         return term < self._library.term
 
@@ -114,7 +114,7 @@ def test_without_the_answer_it_goes_on_for_a_while() -> None:
         assert deposed_and_told()[A].is_leader
 
 
-def test_a_leader_that_nobody_answers_steps_down() -> None:
+def test_a_leader_that_gets_no_replies_steps_down() -> None:
     stage = led_by_a(B, C)
     stage.isolate(A)
     unconfirmed = stage.write(A, "x")
@@ -124,7 +124,7 @@ def test_a_leader_that_nobody_answers_steps_down() -> None:
     stage.reckon()
 
 
-def test_a_dead_leader_is_not_named() -> None:
+def test_a_follower_stops_reporting_a_dead_node_as_the_leader() -> None:
     """Rounds of pre-votes that nobody answers bring no new term: the library would name the old leader for ever."""
     stage = led_by_a(B, C)
     assert stage[C].leader == A
@@ -142,7 +142,7 @@ def test_a_dead_leader_is_not_named() -> None:
     assert stage[B].leader == stage[C].leader is not None
 
 
-def test_a_leader_that_falls_silent_is_named_for_one_election_timeout() -> None:
+def test_a_follower_reports_an_unreachable_leader_for_only_one_election_timeout() -> None:
     stage = led_by_a(B, C)
     stage.isolate(C)
     stage.run(OPTIONS.election_timeout_min_s / 2)
@@ -154,7 +154,7 @@ def test_a_leader_that_falls_silent_is_named_for_one_election_timeout() -> None:
     assert stage[C].leader == A
 
 
-def test_a_leader_whose_turn_stands_still_does_not_name_itself() -> None:
+def test_a_leader_whose_loop_is_stalled_does_not_report_itself_as_the_leader() -> None:
     """Its disk is full: it says nothing, hears nothing, and is leader only in its own books."""
     stage = led_by_a(B, C)
     stage.time += OPTIONS.check_quorum_s + STEP_S
@@ -166,7 +166,7 @@ def test_a_leader_whose_turn_stands_still_does_not_name_itself() -> None:
     assert alone[A].leader == A, "nobody else can lead"
 
 
-def test_a_deposed_leader_ends_its_proposals_in_their_order() -> None:
+def test_a_deposed_leader_fails_its_pending_proposals_in_the_order_of_submission() -> None:
     """Otherwise a seed is another world in each process: whoever is told first acts first."""
     stage = led_by_a(B, C)
     stage.isolate(A)
@@ -213,12 +213,12 @@ def read_at_a_leader_that_slept() -> None:
     stage.reckon()
 
 
-def test_a_leader_that_slept_answers_no_stale_read() -> None:
+def test_a_leader_that_was_paused_answers_no_stale_read() -> None:
     read_at_a_leader_that_slept()
 
 
 @pytest.mark.plain
-def test_without_a_round_it_does() -> None:
+def test_without_a_confirmation_round_a_paused_leader_answers_a_stale_read() -> None:
     with applied("a read needs a round"), pytest.raises(Violation, match="stale read"):
         read_at_a_leader_that_slept()
 
@@ -234,7 +234,7 @@ def test_reads_at_every_node_see_the_newest_write() -> None:
         assert all(read.succeeded for read in reads)
 
 
-def test_a_node_without_links_that_is_told_to_stand_does_not_stand_later() -> None:
+def test_a_transfer_target_without_links_does_not_start_its_election_later() -> None:
     """An election that it kept in store would depose a working leader as soon as its links are back."""
     stage = led_by_a(B, C)
     for other in (A, C):
@@ -288,7 +288,7 @@ def test_a_transfer_to_a_node_that_does_not_answer_is_given_up() -> None:
     stage.reckon()
 
 
-def test_five_nodes_survive_two() -> None:
+def test_a_five_node_cluster_accepts_writes_after_two_nodes_crash() -> None:
     stage = led_by_a(B, C, D, E)
     before = stage.write(A, "x", "1")
     stage.run(0.3)
@@ -302,7 +302,7 @@ def test_five_nodes_survive_two() -> None:
     stage.reckon()
 
 
-def test_a_vote_of_another_term_elects_nobody() -> None:
+def test_a_vote_from_another_term_is_not_counted() -> None:
     stage = Stage(A, B, C)
     stage.elections(A).deadline = stage.time
     stage.turn(A)
@@ -316,7 +316,7 @@ def test_a_vote_of_another_term_elects_nobody() -> None:
     assert stage[A].is_leader
 
 
-def test_the_state_of_a_leader_ages_once_another_may_be_elected() -> None:
+def test_the_state_age_of_an_isolated_leader_grows_once_another_could_be_elected() -> None:
     stage = led_by_a(B, C)
     for _ in range(100):
         stage.run(STEP_S)
@@ -339,7 +339,7 @@ def reconnect_and_return_to_a(stage: Stage, leader: str) -> None:
     assert stage[A].is_leader
 
 
-def test_a_leader_that_is_elected_again_does_not_count_the_copies_of_its_former_term() -> None:
+def test_a_re_elected_leader_does_not_use_the_match_indexes_of_its_earlier_term() -> None:
     """A and B have a tail that C overwrites. B's old match index would make a majority of A, B and D."""
     stage = led_by_a(B, C, D, E)
     stage.isolate(A, B)
@@ -356,7 +356,7 @@ def test_a_leader_that_is_elected_again_does_not_count_the_copies_of_its_former_
     assert not write.succeeded
 
 
-def test_a_transfer_ends_with_its_leadership_and_holds_back_no_write_of_the_next() -> None:
+def test_a_pending_transfer_ends_with_the_leadership_and_blocks_no_write_in_a_later_term() -> None:
     stage = led_by_a(B, C)
     stage.isolate(A)
     stage.write(A, "uncommitted")

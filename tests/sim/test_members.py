@@ -40,7 +40,7 @@ def remove(stage: Stage, node: str) -> Ask:
 # ---- how many
 
 
-def test_one_voter_leads_at_once_and_commits_alone() -> None:
+def test_a_single_voter_becomes_leader_at_once_and_commits_alone() -> None:
     stage = Stage(A)
     write = stage.write(A, "x")
     stage.turn(A)
@@ -54,7 +54,7 @@ def test_one_voter_leads_at_once_and_commits_alone() -> None:
     stage.reckon()
 
 
-def test_one_voter_never_confirms_before_its_own_disk_has_it() -> None:
+def test_a_single_voter_acknowledges_a_write_only_after_its_own_flush() -> None:
     stage = led_by_a()
     write = stage.write(A, "x")
     stage[A].tick()
@@ -66,7 +66,7 @@ def test_one_voter_never_confirms_before_its_own_disk_has_it() -> None:
     stage.reckon()
 
 
-def test_two_voters_need_both() -> None:
+def test_a_two_voter_cluster_commits_only_with_both_voters() -> None:
     stage = led_by_a(B)
     write = stage.write(A, "x")
     stage.run(0.3)
@@ -78,7 +78,7 @@ def test_two_voters_need_both() -> None:
     stage.reckon()
 
 
-def test_one_grows_to_three_and_shrinks_to_one() -> None:
+def test_a_cluster_grows_from_one_voter_to_three_and_shrinks_back_to_one() -> None:
     stage = led_by_a()
     for joiner in (B, C):
         stage.enter(joiner)
@@ -124,7 +124,7 @@ def test_a_learner_that_never_catches_up_never_votes() -> None:
 
 
 @pytest.mark.plain
-def test_without_waiting_for_it_the_cluster_stops() -> None:
+def test_promoting_a_learner_that_has_not_caught_up_would_block_writes() -> None:
     with mock.patch.object(Changes, "_has_caught_up", return_value=True):
         stage = add_one_that_never_catches_up()
         write = stage.write(A, "x")
@@ -132,7 +132,7 @@ def test_without_waiting_for_it_the_cluster_stops() -> None:
         assert not write.succeeded
 
 
-def test_a_second_change_waits_its_turn() -> None:
+def test_concurrent_additions_are_queued_but_a_concurrent_second_removal_is_refused() -> None:
     stage = led_by_a(B, C)
     stage.enter(D)
     stage.enter(E)
@@ -149,7 +149,7 @@ def test_a_second_change_waits_its_turn() -> None:
     stage.reckon()
 
 
-def test_a_removal_does_not_wait_for_a_learner_that_never_comes() -> None:
+def test_a_removal_does_not_wait_for_a_learner_that_never_catches_up() -> None:
     stage = add_one_that_never_catches_up()
     removed = remove(stage, C)
     stage.run(0.5)
@@ -158,7 +158,7 @@ def test_a_removal_does_not_wait_for_a_learner_that_never_comes() -> None:
     assert stage[A].status().learners == (C, D), "C would learn of its removal, if it lived"
 
 
-def test_the_leader_is_not_removed() -> None:
+def test_removing_the_current_leader_is_refused_with_advice_to_transfer() -> None:
     stage = led_by_a(B, C)
     refused = remove(stage, A)
     stage.turn(A)
@@ -167,7 +167,7 @@ def test_the_leader_is_not_removed() -> None:
     assert A in stage[A].status().voters
 
 
-def test_a_former_leader_is() -> None:
+def test_a_former_leader_can_be_removed_after_a_leadership_transfer() -> None:
     stage = led_by_a(B, C)
     transfer = Ask()
     stage[A].transfer(B, transfer)
@@ -183,7 +183,7 @@ def test_a_former_leader_is() -> None:
     stage.reckon()
 
 
-def test_a_deposed_leader_forgets_a_change_that_it_began_alone() -> None:
+def test_a_deposed_leader_discards_a_membership_change_that_it_began_while_isolated() -> None:
     """Single-server changes: what the cut-off leader decided must not count against the majority's decision."""
     stage = led_by_a(B, C)
     stage.isolate(A)
@@ -226,7 +226,7 @@ class Bomb:
         b"",
     ],
 )
-def test_a_pickle_from_the_network_never_reaches_the_library(pickled: bytes) -> None:
+def test_a_pickle_from_the_network_never_reaches_pysyncobj(pickled: bytes) -> None:
     stage = led_by_a(B, C)
     entry = Entry(b"\x02" + pickled, 3, 1)
     with mock.patch.object(Library, "deliver") as deliver, pytest.raises(BadMessage):
@@ -237,7 +237,7 @@ def test_a_pickle_from_the_network_never_reaches_the_library(pickled: bytes) -> 
 
 
 @pytest.mark.plain
-def test_without_the_rule_the_log_refuses_it_still() -> None:
+def test_the_log_refuses_a_pickle_even_if_the_entry_check_is_disabled() -> None:
     stage = led_by_a(B, C)
     entry = Entry(b"\x02" + pickle.dumps(Bomb()), 3, 1)
     with mock.patch.object(Guard, "check_entries"), pytest.raises(ValueError, match="malformed membership change"):
@@ -256,7 +256,7 @@ def test_without_the_rule_the_log_refuses_it_still() -> None:
         [Entry(b"", 3, 1)],
     ],
 )
-def test_entries_that_cannot_be_are_refused(entries: list[Entry]) -> None:
+def test_an_append_with_invalid_entries_is_refused(entries: list[Entry]) -> None:
     stage = led_by_a(B, C)
     with pytest.raises(BadMessage):
         stage[B].receive(A, AppendEntries(1, 2, 1, 2, entries))
@@ -310,7 +310,7 @@ def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on() -> None:
     stage.reckon()
 
 
-def test_a_wiped_node_comes_back_as_somebody_else() -> None:
+def test_a_wiped_node_rejoins_with_a_new_identity_and_its_old_identity_never_votes() -> None:
     """Its new identity catches up and votes; the old one never again, not even when its old disk turns up."""
     stage = led_by_a(B, C)
     stage.write(A, "x")

@@ -39,7 +39,7 @@ def failures(first: int, count: int) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_every_world_keeps_its_promises() -> None:
+def test_every_random_simulation_keeps_the_raft_invariants() -> None:
     # Spawned, because a fork would copy whatever threads the tests before this one have left behind.
     context = multiprocessing.get_context("spawn")
     firsts = range(0, SEEDS, CHUNK)
@@ -61,7 +61,7 @@ def story_of(seed: int) -> str:
 
 
 @pytest.mark.slow
-def test_a_seed_is_the_same_world_always_and_everywhere() -> None:
+def test_a_seed_gives_the_same_simulation_in_every_run_and_process() -> None:
     fingerprint = story_of(SOME_SEED)
     assert story_of(SOME_SEED) == fingerprint
     assert story_of(SOME_SEED + 1) != fingerprint
@@ -82,7 +82,7 @@ def test_a_seed_is_the_same_world_always_and_everywhere() -> None:
 )
 @pytest.mark.plain
 @pytest.mark.slow
-def test_a_promise_before_the_commit_is_found(mutant: Mutant) -> None:
+def test_the_simulation_detects_mutants_that_acknowledge_before_their_disk_commit(mutant: Mutant) -> None:
     logging.disable(logging.CRITICAL)
     try:
         assert caught_by(mutant, 0, FEW_SEEDS) is not None
@@ -93,7 +93,7 @@ def test_a_promise_before_the_commit_is_found(mutant: Mutant) -> None:
 @pytest.mark.parametrize("mutant", [one for one in MUTANTS if "mark" in one.rule], ids=lambda one: one.rule)
 @pytest.mark.plain
 @pytest.mark.slow
-def test_a_broken_rule_of_marks_is_found_where_the_table_of_ids_overflows(mutant: Mutant) -> None:
+def test_the_simulation_detects_deduplication_mutants_when_the_id_table_overflows(mutant: Mutant) -> None:
     logging.disable(logging.CRITICAL)
     try:
         assert any(caught_by(mutant, seed, 1) for seed in range(3, 12 * FEW_SEEDS, 12))  # The smallest table.
@@ -103,7 +103,7 @@ def test_a_broken_rule_of_marks_is_found_where_the_table_of_ids_overflows(mutant
 
 @pytest.mark.plain
 @pytest.mark.slow
-def test_a_window_that_any_reply_frees_overfills_a_limited_link() -> None:
+def test_the_simulation_detects_a_mutant_that_sends_beyond_its_replication_window() -> None:
     (mutant,) = (one for one in MUTANTS if one.rule.endswith("the window"))
     found = (caught_by(mutant, seed, 1) for seed in range(4, 10 * FEW_SEEDS, 5))  # The worlds with limited links.
     assert "beyond its window" in next(filter(None, found))[1]

@@ -270,19 +270,19 @@ STORIES: dict[Callable[[], None], tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.__name__)
-def test_it_ends_well(story: Callable[[], None]) -> None:
+def test_each_scenario_passes_with_its_safety_rule_enabled(story: Callable[[], None]) -> None:
     story()
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.__name__)
 @pytest.mark.plain
-def test_without_the_rule_it_ends_badly(story: Callable[[], None]) -> None:
+def test_each_scenario_fails_with_its_safety_rule_disabled(story: Callable[[], None]) -> None:
     rule, verdict = STORIES[story]
     with applied(rule), pytest.raises((Violation, FatalError), match=verdict):
         story()
 
 
-def test_a_follower_that_does_not_want_the_snapshot_still_gets_on() -> None:
+def test_a_follower_that_rejects_an_outdated_snapshot_still_makes_progress() -> None:
     """The leader offers it again and again, and B, the only other one alive, confirms no write any more."""
     stage, lost = snapshot_older_than_the_log()
     stage.run(10.0, A, B)

@@ -12,7 +12,7 @@ SEEDS = 300
 
 
 @pytest.mark.slow
-def test_what_is_taken_is_a_true_history_and_what_is_missing_is_named() -> None:
+def test_restore_from_damaged_files_yields_a_valid_history_and_reports_what_is_missing() -> None:
     trials = [Trial(seed) for seed in range(SEEDS)]
     outcomes = Counter(trial.run() for trial in trials)
     assert {trial.kind for trial in trials} == set(KINDS)
@@ -22,5 +22,5 @@ def test_what_is_taken_is_a_true_history_and_what_is_missing_is_named() -> None:
 @pytest.mark.slow
 @pytest.mark.plain
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_a_mutant_is_found(rule: Rule) -> None:
+def test_disabling_any_restore_rule_is_detected(rule: Rule) -> None:
     assert rule.missed() is not None

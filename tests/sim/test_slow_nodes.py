@@ -83,7 +83,7 @@ class SlowWorld(World):
 
 @pytest.mark.parametrize("seed", range(scaled(2)))
 @pytest.mark.parametrize("cause", ["disk", "network", "cpu"])
-def test_a_slow_leader_hands_over_once(cause, seed):
+def test_a_slow_leader_transfers_its_leadership_exactly_once(cause, seed):
     world = SlowWorld(seed)
     slow = world.leader
     world.slow_down(slow, cause)
@@ -97,7 +97,7 @@ def test_a_slow_leader_hands_over_once(cause, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["disk", "network"])
-def test_no_node_hands_over_if_all_are_slow(cause):
+def test_no_node_transfers_its_leadership_if_all_nodes_are_slow(cause):
     world = SlowWorld(3)
     for me in world.nodes:
         world.slow_down(me, cause)
@@ -106,7 +106,7 @@ def test_no_node_hands_over_if_all_are_slow(cause):
 
 
 @pytest.mark.slow
-def test_a_leader_whose_disk_stands_still_serves_reads_until_it_is_voted_out():
+def test_a_leader_with_a_hung_disk_serves_reads_only_until_it_is_replaced():
     world = SlowWorld(4)
     stuck, ends = world.nodes[world.leader], []
     world.disk_stands_still = stuck.slow_disk = True

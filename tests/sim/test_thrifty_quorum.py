@@ -35,7 +35,7 @@ def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
 @ASKS
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
 @pytest.mark.slow
-def test_most_rounds_go_to_a_bare_majority(ask, voters):
+def test_a_busy_leader_sends_most_replication_rounds_to_a_bare_majority(ask, voters):
     stage = busy(ask, voters)
     sizes = [len(round_of(stage, ask)) for _ in range(130)]
     assert set(sizes) == {len(voters) // 2, len(voters) - 1}
@@ -44,7 +44,7 @@ def test_most_rounds_go_to_a_bare_majority(ask, voters):
 
 
 @ASKS
-def test_everybody_is_addressed_after_a_rest_or_if_it_is_turned_off(ask):
+def test_rounds_go_to_all_followers_after_an_idle_period_or_with_thrifty_quorum_off(ask):
     off = busy(ask, options=replace(OPTIONS, spare_s=0))
     assert [round_of(off, ask) for _ in range(10)] == [{B, C}] * 10
     # One after the other, since the library has one clock in a process.
@@ -55,7 +55,7 @@ def test_everybody_is_addressed_after_a_rest_or_if_it_is_turned_off(ask):
 
 
 @ASKS
-def test_a_follower_that_stalls_holds_up_one_round_until_the_timer(ask):
+def test_a_stalled_follower_delays_one_round_until_the_fallback_timer_fires(ask):
     stage = busy(ask)
     assert round_of(stage, ask) == {B}
     stage.isolate(B)
@@ -85,7 +85,7 @@ def test_further_writes_do_not_prolong_the_wait_for_a_follower_that_stalls():
         stage.time += ROUND_S
 
 
-def test_a_follower_that_dies_holds_up_no_write():
+def test_a_follower_that_crashes_delays_no_write():
     stage = busy()
     asked = stage.write(A, "k")
     stage.turn(A)
@@ -95,7 +95,7 @@ def test_a_follower_that_dies_holds_up_no_write():
     assert asked.succeeded
 
 
-def test_all_are_level_soon_after_the_last_write():
+def test_all_followers_catch_up_soon_after_the_last_write():
     stage = busy(options=replace(OPTIONS, apply_s=0))
     assert stage[C].applied_index < stage[B].applied_index < stage[A].applied_index
     assert stage[A].next_timer() <= stage.time + 0.02
@@ -106,7 +106,7 @@ def test_all_are_level_soon_after_the_last_write():
 
 
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D, E)], ids=len)
-def test_a_linearizable_read_waits_at_no_follower_and_leaves_the_rounds_small(voters):
+def test_linearizable_reads_at_followers_are_not_delayed_and_keep_the_rounds_small(voters):
     stage, sizes = busy(voters=voters), []
     for reader in 10 * voters[1:]:
         sizes.append(len(round_of(stage)))
@@ -119,7 +119,7 @@ def test_a_linearizable_read_waits_at_no_follower_and_leaves_the_rounds_small(vo
     stage.reckon()
 
 
-def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
+def test_reads_at_one_follower_do_not_postpone_the_heartbeat():
     stage = busy()
     due = stage[A]._library.heartbeat_due
     stage.time += ROUND_S
@@ -130,7 +130,7 @@ def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
     assert stage[A]._library.heartbeat_due == due
 
 
-def test_a_follower_at_which_a_client_watches_is_kept_level():
+def test_a_follower_with_a_watching_client_is_kept_up_to_date():
     stage = busy()
     assert stage[C].applied_index < stage[A].applied_index
     assert stage[C].follower.note_local_reader()
@@ -144,7 +144,7 @@ def test_a_follower_at_which_a_client_watches_is_kept_level():
         assert stage[C].applied_index == stage[A].applied_index
 
 
-def test_the_leadership_goes_at_once_to_a_follower_that_was_left_out():
+def test_a_transfer_to_a_follower_that_was_left_out_of_rounds_succeeds_at_once():
     stage = busy()
     stage[A].transfer(C, Ask())
     stage.turn(A)
@@ -152,11 +152,11 @@ def test_the_leadership_goes_at_once_to_a_follower_that_was_left_out():
     assert stage[C].is_leader
 
 
-def test_a_follower_of_an_older_version_is_never_lazy():
+def test_an_append_reply_from_an_older_version_is_decoded_with_lazy_false():
     assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, lazy=False)
 
 
-def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
+def test_a_read_probe_takes_the_fast_path_only_if_its_term_is_the_durable_current_term():
     stage = busy()
     term = stage[A].term
     assert [_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term - 1, term, term + 1)] == [
@@ -168,7 +168,7 @@ def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
     assert not any(_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term, term + 1))
 
 
-def test_only_the_reply_that_completes_a_majority_needs_a_turn():
+def test_only_the_reply_that_completes_a_majority_requires_a_turn_of_the_raft_loop():
     stage = busy(voters=(A, B, C, D, E), options=replace(OPTIONS, spare_s=0))
     stage.write(A, "k")
     stage.turn(A)
@@ -183,7 +183,7 @@ def test_only_the_reply_that_completes_a_majority_needs_a_turn():
     assert needs == [False, True]
 
 
-def test_a_follower_at_which_nobody_reads_applies_in_portions_and_at_once_for_a_read():
+def test_a_follower_without_readers_applies_in_batches_but_at_once_for_a_read():
     stage = busy()
     applied = {round_of(stage) and stage[B].applied_index for _ in range(40)}
     assert len(applied) in (2, 3, 4)

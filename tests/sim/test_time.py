@@ -75,13 +75,13 @@ def test_rolling_restarts_without_writes_do_not_keep_a_key_alive():
 
 
 @pytest.mark.plain
-def test_a_new_leader_that_keeps_its_own_time_expires_that_key_early():
+def test_a_key_expires_early_if_a_new_leader_ignores_the_time_of_its_newest_entry():
     with applied("a new leader takes the time of its newest entry"), pytest.raises(AssertionError, match="early"):
         test_a_key_of_a_restarted_leader_lives_its_time_under_the_next_leader()
 
 
 @pytest.mark.plain
-def test_an_idle_leader_appends_small_entries_while_its_checkpoints_want_them():
+def test_an_idle_leader_appends_small_entries_while_its_checkpoint_base_is_large():
     stage = TimedStage()
     stage.set(A, "large")
     stage.idle(3)

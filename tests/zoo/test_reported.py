@@ -243,7 +243,7 @@ def removal_counts_dead_voters() -> bool:
 
 @pytest.mark.parametrize("company", ["none", "alone", "others", "all"])
 @pytest.mark.parametrize("name", REPORTED)
-def test_only_its_mutant_spoils_a_story(
+def test_each_bug_scenario_fails_with_its_own_mutant_and_with_no_other(
     name: str, company: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     others = [other for other in REPORTED if other != name]
@@ -259,7 +259,7 @@ def test_only_its_mutant_spoils_a_story(
     assert ends_well == (name not in effects.read(path))
 
 
-def test_without_faults_a_cluster_with_all_of_them_serves() -> None:
+def test_a_cluster_with_all_mutants_still_serves_without_faults() -> None:
     with ExitStack() as stack:
         for mutant in REPORTED.values():
             stack.enter_context(mutant.applied())

@@ -286,7 +286,7 @@ def snapshot_has_uncommitted_voters() -> bool:
 
 @pytest.mark.parametrize("company", ["none", "alone", "others", "all"])
 @pytest.mark.parametrize("name", REPORTED_AGAIN)
-def test_only_its_mutant_spoils_a_story(
+def test_each_bug_scenario_fails_with_its_own_mutant_and_with_no_other(
     name: str, company: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     others = [other for other in REPORTED_AGAIN if other != name]
@@ -302,7 +302,9 @@ def test_only_its_mutant_spoils_a_story(
     assert ends_well == (name not in effects.read(path))
 
 
-def test_without_faults_a_cluster_with_all_of_them_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cluster_with_all_mutants_still_serves_without_faults(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / effects.EFFECTS
     path.touch()
     monkeypatch.setattr(effects, "recorder", effects.Recorder(path))

@@ -49,11 +49,13 @@ def write_failed_run(folder: Path, keys: list[str], effects: Effects) -> None:
         ({A: {"k2"}}, None),
     ],
 )
-def test_a_key_credits_only_the_one_mutant_that_acted_on_it(key: str | None, effects: Effects, culprit: str) -> None:
+def test_a_violation_is_attributed_to_a_mutant_only_if_no_other_acted_on_its_key(
+    key: str | None, effects: Effects, culprit: str
+) -> None:
     assert suspects.culprit(violated(key), effects) == culprit
 
 
-def test_one_run_credits_several_mutants_and_the_next_call_knows(tmp_path: Path) -> None:
+def test_one_run_can_credit_several_mutants_and_the_score_is_saved(tmp_path: Path) -> None:
     write_failed_run(tmp_path, ["k1", "k2"], {A: {"k1"}, B: {"k2"}, C: {"k3"}})
     assert scorer(tmp_path).work(replays_max=0) is Exit.OUT_OF_TIME
     sheet = scorer(tmp_path).sheet
@@ -62,7 +64,9 @@ def test_one_run_credits_several_mutants_and_the_next_call_knows(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("blamed", "found"), [(B, {B}), (NOBODY, set())])
-def test_an_ambiguous_violation_waits_for_a_name(tmp_path: Path, blamed: str, found: set[str]) -> None:
+def test_an_ambiguous_violation_must_be_attributed_to_a_mutant_manually(
+    tmp_path: Path, blamed: str, found: set[str]
+) -> None:
     write_failed_run(tmp_path, ["k1"], {A: {"k1"}, B: {"k1"}})
     assert scorer(tmp_path).work(replays_max=0) is Exit.NEEDS_BLAME
     with pytest.raises(SystemExit, match="did not act"):
@@ -73,14 +77,14 @@ def test_an_ambiguous_violation_waits_for_a_name(tmp_path: Path, blamed: str, fo
     assert set(ASSORTED) - set(sheet.left) == found
 
 
-def test_named_mutants_are_credited_to_their_own_checks() -> None:
+def test_each_named_mutant_is_matched_to_the_failed_check_on_its_key() -> None:
     checks = [violated("k1"), violated("k2")]
     effects = {A: {"k2"}, B: {"k1"}}
     assert [suspects.likeliest_check(name, checks, effects).key for name in (A, B, NOBODY)] == ["k2", "k1", "k1"]
 
 
 @pytest.mark.plain
-def test_the_scored_mutants_fit_into_one_node() -> None:
+def test_all_scored_mutants_can_be_applied_together_in_one_node() -> None:
     assert not SCORED.keys() & MUTANTS.keys()
     with ExitStack() as stack:
         for mutant in SCORED.values():

@@ -39,7 +39,7 @@ async def history(path, mutant):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", [None, "txn-wrong-branch", "txn-compares-stale-state", "txn-else-without-delete"])
-def test_only_mutants_are_refuted(mutant, tmp_path, monkeypatch):
+def test_the_store_workload_is_valid_on_real_nodes_and_invalid_with_a_mutant(mutant, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     events = asyncio.run(history(tmp_path / "run", mutant))
     assert check(events, "store").validity is (Validity.INVALID if mutant else Validity.VALID)

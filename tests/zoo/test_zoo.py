@@ -61,7 +61,7 @@ SHARDED_WORLDS = (0, 1, 2)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
-def test_its_patches_still_apply(mutant: Mutant) -> None:
+def test_each_mutants_patches_still_apply_and_are_undone_afterwards(mutant: Mutant) -> None:
     patches = mutant.all_patches()
     before = [getattr(patch.owner, patch.name) for patch in patches]
     assert patches
@@ -72,20 +72,20 @@ def test_its_patches_still_apply(mutant: Mutant) -> None:
     assert [getattr(patch.owner, patch.name) for patch in patches] == before
 
 
-def test_each_says_what_a_user_would_lose() -> None:
+def test_each_mutant_has_its_own_description_sentence() -> None:
     sentences = [mutant.sentence for mutant in MUTANTS.values()]
     assert all(sentence.endswith(".") for sentence in sentences)
     assert len(set(sentences)) == len(MUTANTS) >= 20
 
 
-def test_code_that_changed_is_noticed() -> None:
+def test_a_patch_whose_target_code_has_changed_raises_an_error() -> None:
     stale = edit(table, "progress", ("words that are not there", ""))
     with pytest.raises(AssertionError, match="0 times, not once"):
         stale.replacement()
 
 
 @pytest.mark.slow
-def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_code_that_each_mutant_patches_is_executed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """By a node that founds a cluster, writes, reads and restarts; what is between nodes, by the simulator."""
     watch = watching(MUTANTS.values())
     with caplog.at_level(logging.WARNING, "zoo"), watch.applied():
@@ -102,7 +102,7 @@ def test_each_is_reached(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, mutant in MUTANTS.items() if mutant.groups == 1])
-def test_each_still_runs(name: str, tmp_path: Path) -> None:
+def test_a_node_with_each_mutant_runs_without_crashing(name: str, tmp_path: Path) -> None:
     """A patch may still apply and be wrong: the node would end at once, and no testbed be needed to see it."""
     assert "broken" not in _short_life(tmp_path, "--mutant", name)
 
@@ -161,7 +161,7 @@ def test_an_unknown_mutant_is_refused(arguments: tuple[str, ...]) -> None:
     assert "lost-delete" in done.stderr
 
 
-def test_a_series_is_resumed(tmp_path: Path) -> None:
+def test_a_saved_trial_is_loaded_again_and_keyed_by_its_version_and_seed(tmp_path: Path) -> None:
     laboratory = Laboratory("v1", tmp_path, 20.0)
     made = msgspec.structs.replace(laboratory.blank(MUTANTS["lost-delete"], 3), outcome=Outcome.INVALID, found_s=1.5)
     trials.save(tmp_path / "zoo.json", [made])
@@ -172,7 +172,7 @@ def test_a_series_is_resumed(tmp_path: Path) -> None:
     assert loaded.key != Laboratory("v2", tmp_path, 20.0).blank(MUTANTS["lost-delete"], 3).key
 
 
-def test_the_table_counts() -> None:
+def test_the_results_table_counts_detections_misses_and_false_alarms() -> None:
     blank = Laboratory("v1", Path("runs"), 20.0).blank
     found = {"outcome": Outcome.INVALID, "check": "linearizability", "sentence": "n1 returned what was deleted"}
     mutant = MUTANTS["lost-delete"]
@@ -195,7 +195,7 @@ def test_the_table_counts() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", ["lost-delete"])
-def test_the_testbed_finds_it(name: str, tmp_path: Path) -> None:
+def test_a_chaos_run_detects_the_mutant_as_a_linearizability_violation(name: str, tmp_path: Path) -> None:
     """The others take longer: ``python -m tests.zoo``."""
     mutant = MUTANTS[name]
     trial: Trial = Laboratory("now", tmp_path, 20.0).make(Laboratory("now", tmp_path, 20.0).blank(mutant, SEED))
@@ -205,7 +205,7 @@ def test_the_testbed_finds_it(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_a_torn_backup_is_found_by_restoring_it(tmp_path: Path) -> None:
+def test_an_inconsistent_backup_is_detected_by_restoring_it(tmp_path: Path) -> None:
     node = shlex.join([*NODE, "--mutant", "torn-backup", "serve"])
     options = ("--nodes", "1", "--time", "5", "--seed", "1", "--faults", "none", "--backups", "4")
     code, told = chaos(tmp_path / "run", *options, "--node-command", node)
@@ -235,7 +235,7 @@ def test_pipelines_are_out_of_order_only_with_a_mutant(which: tuple[str, ...], w
         ("increment-counts-twice", "linearizability"),
     ],
 )
-def test_rough_callers_find_it(name: str, check: str, tmp_path: Path) -> None:
+def test_misbehaving_callers_expose_the_mutant_in_a_chaos_run(name: str, check: str, tmp_path: Path) -> None:
     """Each is found within seconds, which ends the run."""
     if check == "crashes" and sys.version_info >= (3, 12):
         pytest.skip("aiohttp starts its task at once from Python 3.12 on, before the connection is lost")

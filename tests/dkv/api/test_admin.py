@@ -15,7 +15,7 @@ pytestmark = pytest.mark.asyncio
 JOINER = {"identity": "n4.0a0b0c0d", "name": "n4", "rest": "h:1", "raft": "h:2", "version": "0.1.0"}
 
 
-async def test_what_can_be_asked(start_edge: Any) -> None:
+async def test_admin_get_endpoints_return_200_with_the_expected_bodies(start_edge: Any) -> None:
     async with start_edge() as edge:
         expected = {
             "/livez": {"status": "ok"},
@@ -34,7 +34,7 @@ async def test_what_can_be_asked(start_edge: Any) -> None:
         assert "POST /" in greeting.body["endpoints"]
 
 
-async def test_the_greeting_proposes_a_command_for_the_address_that_was_asked(start_edge: Any) -> None:
+async def test_the_root_page_suggests_a_working_curl_command_for_the_requested_host(start_edge: Any) -> None:
     """Its data is what a node understands, and curl follows a follower's redirect."""
     async with start_edge() as edge:
         for host, url in (
@@ -47,7 +47,7 @@ async def test_the_greeting_proposes_a_command_for_the_address_that_was_asked(st
             assert (await edge.ask("POST", "/", data.encode())).body["val"] == "b"
 
 
-async def test_alive_is_not_ready(start_edge: Any) -> None:
+async def test_a_node_without_a_leader_is_live_but_not_ready(start_edge: Any) -> None:
     async with start_edge() as edge:
         edge.operations.checks = {"leader": "no leader is known.", "disk": "ok"}
         edge.operations.known_leader = None
@@ -63,7 +63,7 @@ async def test_alive_is_not_ready(start_edge: Any) -> None:
     assert "X-DKV-Leader" not in leader.headers
 
 
-async def test_what_can_be_done(start_edge: Any) -> None:
+async def test_leader_transfer_join_leave_and_remove_requests_call_their_operations(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/leader", {"target": "n2"})).body == {"id": "n2", "rest": "127.0.0.1:2"}
         assert (await edge.ask("POST", "/leader", {"target": None})).status == 200
@@ -95,14 +95,16 @@ async def test_what_can_be_done(start_edge: Any) -> None:
         ("DELETE", "/nodes/", None),
     ],
 )
-async def test_bad_requests(start_edge: Any, method: str, target: str, body: bytes | None) -> None:
+async def test_a_malformed_admin_request_gets_400_and_runs_no_operation(
+    start_edge: Any, method: str, target: str, body: bytes | None
+) -> None:
     async with start_edge() as edge:
         answer = await edge.ask(method, target, body)
         assert (answer.status, answer.body["code"]) == (400, "BAD_REQUEST")
         assert not edge.operations.calls
 
 
-async def test_errors_keep_their_status(start_edge: Any) -> None:
+async def test_errors_of_membership_operations_map_to_their_http_status(start_edge: Any) -> None:
     async with start_edge() as edge:
         edge.operations.fail = NotLeader("m", leader=LeaderHint("n2", "127.0.0.1:2"))
         join = await edge.ask("POST", "/join", JOINER)
@@ -112,7 +114,7 @@ async def test_errors_keep_their_status(start_edge: Any) -> None:
     assert (leave.status, leave.body["code"], leave.body["outcome"]) == (409, "MEMBERSHIP_REFUSED", "not_applied")
 
 
-async def test_metrics_count_routes_not_keys(start_edge: Any) -> None:
+async def test_http_metrics_are_labelled_by_route_and_never_contain_keys(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/secret", "1")
         await edge.ask("GET", "/v1/kv/other")
@@ -130,7 +132,7 @@ async def test_metrics_count_routes_not_keys(start_edge: Any) -> None:
 
 
 @pytest.mark.parametrize(("later", "status"), [({"leader": "ok"}, 200), ({"leader": "none", "disk": "full"}, 503)])
-async def test_readyz_waits_out_an_election_and_nothing_else(start_edge, later, status):
+async def test_readyz_with_wait_keeps_polling_only_while_no_leader_is_known(start_edge, later, status):
     async def readiness(deadline):
         return results.pop(0)
 

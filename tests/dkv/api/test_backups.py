@@ -13,7 +13,7 @@ from tests.dkv.protocol.chunks import one_by_one
 pytestmark = pytest.mark.asyncio
 
 
-async def test_a_reader_who_takes_nothing_is_cut_off_and_nothing_piles_up_for_it():
+async def test_a_backup_download_that_is_not_read_times_out_without_buffering_more_chunks():
     ours, theirs = socket.socketpair()
     chunks = one_by_one([bytes(CHUNK_BYTES)] * 100)
     with theirs:

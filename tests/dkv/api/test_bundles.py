@@ -105,7 +105,7 @@ async def test_different_timeouts_do_not_share_a_bundle(start_edge):
         assert sorted(link.sizes) == [1, 2]
 
 
-async def test_a_write_that_must_wait_leaves_its_bundle(start_edge):
+async def test_a_write_that_the_leader_cannot_queue_at_once_is_served_outside_its_bundle(start_edge):
     async with linked_edges(start_edge) as (leader, follower, _):
         queue_of = leader.store.write_queue
         leader.store.write_queue = lambda commands, group: queue_of(commands, group) if commands[0].key != "1" else None
@@ -130,7 +130,7 @@ async def test_the_leader_checks_the_token_by_its_own_state(start_edge):
         assert (await follower.ask("PUT", "/v1/kv/w/k", "v", **token)).status == 401
 
 
-async def test_the_leader_logs_the_request_id_and_the_client(start_edge, caplog):
+async def test_the_leader_logs_request_id_and_client_of_a_refused_bundled_write(start_edge, caplog):
     async with linked_edges(start_edge, policy=policy()) as (_, follower, _):
         follower.server._handling.proxies = TrustedProxies(["127.0.0.1"])
         await follower.ask("PUT", "/v1/kv/k", "v", X_Request_Id="mine", X_Forwarded_For="192.0.2.7")
@@ -144,7 +144,7 @@ async def test_each_write_is_admitted_and_a_refused_one_is_not_sent_again(start_
         assert bundled(leader) == 5
 
 
-async def test_a_timeout_at_the_leader_stays_a_timeout(start_edge):
+async def test_a_bundled_write_that_times_out_at_the_leader_is_reported_as_a_timeout(start_edge):
     async with linked_edges(start_edge) as (leader, follower, _):
         leader.store.fail = Timeout("Not confirmed.")
         error = (await follower.ask("POST", "/", INCR)).body
@@ -208,7 +208,7 @@ async def test_a_refusal_after_an_overdue_answer_is_unknown(start_edge):
         assert (await asking).body["outcome"] == "unknown"
 
 
-async def test_an_expired_mark_after_an_overdue_answer_does_not_invite_a_new_mark(start_edge):
+async def test_a_retry_refused_for_an_expired_mark_reports_unknown_and_offers_no_new_mark(start_edge):
     clock = standing_clock()
     async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
         asking = await with_held_answer(leader, follower, link, **MARKED)
@@ -231,7 +231,7 @@ async def test_a_slow_commit_is_awaited_and_not_sent_again(start_edge):
         assert ((await asking).status, len(leader.store.writes)) == (200, 1)
 
 
-async def test_a_leader_of_an_older_version_is_asked_by_http(start_edge):
+async def test_writes_are_forwarded_by_http_to_a_leader_that_does_not_support_bundles(start_edge):
     async with linked_edges(start_edge) as (leader, follower, link):
         del link.rpcs["n9"]._handlers["Bundle"]
         leader.store.fail = Busy("Full. Nothing was done.")
@@ -280,7 +280,7 @@ PLANTED = {
 
 @pytest.mark.plain
 @pytest.mark.parametrize("bug", PLANTED)
-async def test_a_planted_bug_fails_its_test(start_edge, bug):
+async def test_each_bug_injected_into_bundling_makes_its_test_fail(start_edge, bug):
     patch, test = PLANTED[bug]
     with Mutant(bug, "", (patch,)).applied(), pytest.raises(AssertionError):
         await test(start_edge)

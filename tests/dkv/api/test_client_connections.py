@@ -71,14 +71,14 @@ async def use_async(result):
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-async def test_every_method_of_the_clients_is_listed(start_edge, kind):
+async def test_every_public_client_method_is_classified_in_this_file(start_edge, kind):
     methods = {name for name, _ in inspect.getmembers(kind, callable) if not name.startswith("_")}
     assert methods == CALLS.keys() | ADMINISTRATION | WITHOUT_REQUESTS
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 @pytest.mark.parametrize("method", CALLS)
-async def test_a_call_leaves_its_connection_in_the_lane(start_edge, inside, monkeypatch, kind, method):
+async def test_a_client_call_keeps_its_connection_on_the_fast_lane(start_edge, inside, monkeypatch, kind, method):
     def note_hand_over(lane, first):
         handed_over.append(first + lane._buffer[lane._at :])
         become_full(lane, first)

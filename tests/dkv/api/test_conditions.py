@@ -36,7 +36,9 @@ DATE = "Mon, 23 Nov 2026 12:00:00 GMT"
         ('"5"', "*", None),
     ],
 )
-def test_what_a_condition_of_a_write_means(if_match: str | None, if_none_match: str | None, cas: int | None) -> None:
+def test_if_match_and_if_none_match_on_a_write_become_a_cas_value_or_are_refused(
+    if_match: str | None, if_none_match: str | None, cas: int | None
+) -> None:
     """``cas`` None: refused."""
     for deletes in (True, False):
         if cas is None:
@@ -66,7 +68,9 @@ def test_what_a_condition_of_a_write_means(if_match: str | None, if_none_match: 
     ],
 )
 @pytest.mark.asyncio
-async def test_a_read_with_conditions(start_edge: Any, headers: dict[str, str], status: int) -> None:
+async def test_a_conditional_read_gets_the_status_that_its_etag_condition_implies(
+    start_edge: Any, headers: dict[str, str], status: int
+) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         for method, target in (("GET", "/v1/kv/a"), ("GET", "/v1/kv/a?raw"), ("HEAD", "/v1/kv/a")):
@@ -108,7 +112,7 @@ async def test_a_read_with_conditions(start_edge: Any, headers: dict[str, str], 
     ],
 )
 @pytest.mark.asyncio
-async def test_a_write_with_a_condition(
+async def test_a_conditional_write_is_applied_only_if_its_etag_condition_holds(
     start_edge: Any, method: str, key: str, header: str, text: str, status: int
 ) -> None:
     async with start_edge() as edge:
@@ -126,7 +130,7 @@ async def test_a_write_with_a_condition(
 
 
 @pytest.mark.asyncio
-async def test_the_tag_of_one_write_is_the_condition_of_the_next(start_edge: Any) -> None:
+async def test_the_etag_returned_by_a_write_works_as_if_match_of_the_next_write(start_edge: Any) -> None:
     async with start_edge() as edge:
         tag = (await edge.ask("PUT", "/v1/kv/a", "1", If_None_Match="*")).headers["ETag"]
         for _ in range(2):  # a repetition with the same id is answered as the first time, whatever the key is by now
@@ -137,7 +141,7 @@ async def test_the_tag_of_one_write_is_the_condition_of_the_next(start_edge: Any
 
 
 @pytest.mark.asyncio
-async def test_cas_and_a_header_that_differ_are_refused(start_edge: Any) -> None:
+async def test_a_cas_value_that_contradicts_a_conditional_header_gets_400(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         assert (await edge.ask("PUT", "/v1/kv/a?cas=11", "2", If_Match='"10"')).status == 400
@@ -147,7 +151,7 @@ async def test_cas_and_a_header_that_differ_are_refused(start_edge: Any) -> None
 
 @pytest.mark.parametrize("name", ["If_Match", "If_None_Match", "If_Unmodified_Since"])
 @pytest.mark.asyncio
-async def test_what_has_no_tag_refuses_to_change_under_a_condition(start_edge: Any, name: str) -> None:
+async def test_conditional_headers_get_400_on_write_routes_that_have_no_etag(start_edge: Any, name: str) -> None:
     async with start_edge() as edge:
         for method, target, body in (
             ("POST", "/", {"cmd": "set", "key": "a", "val": "1"}),
@@ -163,7 +167,7 @@ async def test_what_has_no_tag_refuses_to_change_under_a_condition(start_edge: A
 
 
 @pytest.mark.asyncio
-async def test_a_follower_passes_a_condition_on(start_edge: Any) -> None:
+async def test_a_follower_forwards_conditional_headers_to_the_leader(start_edge: Any) -> None:
     """By header, and as ``cas``, since the leader may run a version that knows no such header."""
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower:
         await leader.ask("PUT", "/v1/kv/a", "1")

@@ -25,7 +25,7 @@ def cors_headers(answer: Any) -> set[str]:
 
 
 @pytest.mark.asyncio
-async def test_a_page_of_a_named_origin_reads_replies_and_errors(start_edge: Any) -> None:
+async def test_an_allowed_origin_gets_cors_headers_on_replies_and_errors(start_edge: Any) -> None:
     async with start_edge(cors_origins=[APP]) as edge:
         answers = [
             await edge.ask("PUT", "/v1/kv/a", "1", Origin=APP),
@@ -44,7 +44,7 @@ async def test_a_page_of_a_named_origin_reads_replies_and_errors(start_edge: Any
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("origins", [[], [APP]])
-async def test_nobody_else_is_told_anything(start_edge: Any, origins: list[str]) -> None:
+async def test_requests_without_an_allowed_origin_get_no_cors_headers(start_edge: Any, origins: list[str]) -> None:
     async with start_edge(cors_origins=origins) as edge:
         for headers in ({}, {"Origin": OTHER}, {"Origin": "null"}, {"Origin": f"{APP}:444"}):
             for target in ("/v1/kv", "/status"):
@@ -52,7 +52,7 @@ async def test_nobody_else_is_told_anything(start_edge: Any, origins: list[str])
 
 
 @pytest.mark.asyncio
-async def test_all_pages_are_let_in_only_by_a_star(start_edge: Any) -> None:
+async def test_a_wildcard_cors_origin_allows_every_origin(start_edge: Any) -> None:
     async with start_edge(cors_origins=["*"]) as edge:
         answer = await edge.ask("PUT", "/v1/kv/a", "1", Origin=OTHER)
         plain = await edge.ask("PUT", "/v1/kv/a", "1")
@@ -61,7 +61,7 @@ async def test_all_pages_are_let_in_only_by_a_star(start_edge: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_browser_that_asks_first(start_edge: Any) -> None:
+async def test_a_cors_preflight_succeeds_only_for_an_allowed_origin(start_edge: Any) -> None:
     question = {"Access-Control-Request-Method": "PUT", "Access-Control-Request-Headers": "idempotency-key"}
     async with start_edge(cors_origins=[APP]) as edge:
         edge.server.drain()  # it may ask whatever the node's state is
@@ -80,7 +80,7 @@ async def test_a_browser_that_asks_first(start_edge: Any) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("query", "status"), [("", 200), ("?forward=0", 307)])
-async def test_the_leader_is_asked_for_a_page_that_cannot_follow_a_redirect(
+async def test_a_follower_forwards_cross_origin_writes_instead_of_redirecting_by_default(
     start_edge: Any, query: str, status: int
 ) -> None:
     async with start_edge() as leader:
@@ -114,7 +114,7 @@ async def test_the_leader_is_asked_for_a_page_that_cannot_follow_a_redirect(
         (None, "null", "n1:7400", False),
     ],
 )
-async def test_only_the_own_page_and_named_ones_change_anything(
+async def test_browser_writes_are_accepted_only_from_the_same_or_an_allowed_origin(
     start_edge: Any, site: str | None, origin: str | None, host: str, is_served: bool
 ) -> None:
     headers = {name: text for name, text in {"Sec-Fetch-Site": site, "Origin": origin, "Host": host}.items() if text}
@@ -125,7 +125,7 @@ async def test_only_the_own_page_and_named_ones_change_anything(
 
 
 @pytest.mark.asyncio
-async def test_no_route_serves_a_foreign_page_or_name(start_edge: Any) -> None:
+async def test_every_route_refuses_unlisted_hosts_and_writes_from_unlisted_origins(start_edge: Any) -> None:
     async with start_edge(allowed_hosts=["localhost"]) as edge:
         for place in OPERATIONS:
             method, target = re.sub("[{}]", "", place).split()
@@ -135,7 +135,7 @@ async def test_no_route_serves_a_foreign_page_or_name(start_edge: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_names_in_host(start_edge: Any) -> None:
+async def test_allowed_hosts_accepts_listed_names_and_ip_addresses_and_refuses_others(start_edge: Any) -> None:
     good = ["localhost", "LocalHost.:7400", "127.0.0.1:9", "[::1]:7400", "192.0.2.1"]
     bad = ["other.example:7400", "localhost.other.example", "127.0.0.1.other.example", "a.localhost"]
     async with start_edge(allowed_hosts=["localhost"]) as strict, start_edge() as plain:
@@ -145,7 +145,7 @@ async def test_names_in_host(start_edge: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_page_may_use_every_header_of_the_manual(start_edge: Any) -> None:
+async def test_cors_allows_every_request_and_response_header_in_the_http_manual(start_edge: Any) -> None:
     manual = (Path(dkv.__file__).parent / "docs" / "http-api.md").read_text()
     tables = manual.partition("\n## Headers\n")[2].partition("\n## ")[0].split("| response | meaning |")
     sent, read = (set(re.findall(r"`([A-Z][\w-]+)`", "".join(re.findall(r"(?m)^\|[^|]*", each)))) for each in tables)
@@ -158,7 +158,7 @@ async def test_a_page_may_use_every_header_of_the_manual(start_edge: Any) -> Non
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.skipif(program() is None, reason="needs Chromium or Chrome")
-async def test_a_real_browser_agrees(start_edge: Any) -> None:
+async def test_a_real_browser_can_use_the_api_only_from_an_allowed_origin(start_edge: Any) -> None:
     command = program()
     assert command is not None
 
@@ -187,7 +187,7 @@ async def test_a_real_browser_agrees(start_edge: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_without_a_list_only_local_names_and_the_nodes_own_are_served(start_edge: Any) -> None:
+async def test_by_default_only_local_host_names_and_the_nodes_own_names_are_served(start_edge: Any) -> None:
     good = ["box:7400", "127.0.0.1:9", "[::1]", "a.localhost", "host.docker.internal:7400", "localhost.localdomain"]
     bad = ["page.example:7400", "box.page.example", "a.localhost.page.example", "notlocalhost", "a.internal.example"]
     async with start_edge(own_hosts=["box"]) as edge:
@@ -197,7 +197,7 @@ async def test_without_a_list_only_local_names_and_the_nodes_own_are_served(star
 
 
 @pytest.mark.asyncio
-async def test_a_list_of_hosts_replaces_the_local_names(start_edge: Any) -> None:
+async def test_allowed_hosts_replaces_the_default_local_host_names(start_edge: Any) -> None:
     async with start_edge(allowed_hosts=["dkv.example"], own_hosts=["box"]) as edge:
         for host, status in [("dkv.example", 200), ("box", 403), ("a.localhost", 403)]:
             assert (await edge.ask("GET", "/status", Host=host)).status == status, host

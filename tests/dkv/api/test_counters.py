@@ -27,7 +27,7 @@ SUMS = [
 ]
 
 
-async def test_a_sum_is_stored_and_a_refusal_changes_nothing(start_edge):
+async def test_incr_stores_the_sum_and_a_refused_incr_changes_nothing(start_edge):
     async with start_edge() as edge:
         for before, fields, wanted in SUMS:
             await edge.ask("POST", "/", {"cmd": "delete" if before is None else "set", "key": "k", "val": before})
@@ -40,7 +40,7 @@ async def test_a_sum_is_stored_and_a_refusal_changes_nothing(start_edge):
                 assert edge.store.machine.get("k") == row
 
 
-async def test_a_time_to_live_stays_until_the_key_has_expired(start_edge):
+async def test_incr_and_keep_ttl_preserve_the_expiry_time_until_the_key_expires(start_edge):
     async def expiry_after(*request):
         assert (await edge.ask(*request)).status == 200
         return edge.store.machine.get("k").expires_ms
@@ -59,7 +59,7 @@ async def test_a_time_to_live_stays_until_the_key_has_expired(start_edge):
         assert await expiry_after("PUT", "/v1/kv/k", "1") == await expiry_after("POST", "/", INCR | {"ttl": 2}) == 0
 
 
-async def test_a_repeated_batch_gets_the_same_sums(start_edge):
+async def test_a_retried_incr_batch_with_the_same_idempotency_key_returns_the_same_sums(start_edge):
     batch = [INCR, {"cmd": "get", "key": "k"}, INCR | {"by": 5}]
     async with start_edge() as edge:
         for _ in range(2):

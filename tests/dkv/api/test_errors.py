@@ -35,7 +35,7 @@ STORE_ERRORS: list[tuple[errors.DkvError, int, str, str]] = [
 
 
 @pytest.mark.parametrize(("error", "status", "code", "outcome"), STORE_ERRORS)
-async def test_an_error_of_the_store_keeps_its_status_and_outcome(
+async def test_each_store_error_maps_to_its_http_status_outcome_and_headers(
     start_edge: Any, error: errors.DkvError, status: int, code: str, outcome: str
 ) -> None:
     async with start_edge() as edge:
@@ -57,7 +57,7 @@ async def test_retry_after_is_whole_seconds_and_never_zero(start_edge: Any) -> N
             assert (await edge.ask("PUT", "/v1/kv/a", "1")).headers["Retry-After"] == header
 
 
-async def test_a_write_at_a_follower_is_redirected_and_told(start_edge: Any) -> None:
+async def test_a_write_at_a_follower_gets_a_307_that_names_the_leader(start_edge: Any) -> None:
     async with start_edge() as edge:
         edge.store.fail = errors.NotLeader("This node follows n2.", leader=N2)
         answer = await edge.ask("PUT", "/v1/kv/a%2Fb?cas=0", "1")
@@ -95,7 +95,9 @@ async def test_clients_that_follow_a_redirect_keep_method_and_body(start_edge: A
         ("OPTIONS", "/", 405, "METHOD_NOT_ALLOWED"),
     ],
 )
-async def test_unknown_paths_and_methods(start_edge: Any, method: str, target: str, status: int, code: str) -> None:
+async def test_an_unknown_path_gets_404_and_an_unsupported_method_gets_405(
+    start_edge: Any, method: str, target: str, status: int, code: str
+) -> None:
     async with start_edge() as edge:
         answer = await edge.ask(method, target)
     assert (answer.status, answer.body["code"]) == (status, code)
@@ -103,13 +105,13 @@ async def test_unknown_paths_and_methods(start_edge: Any, method: str, target: s
     assert ("Allow" in answer.headers) is (status == 405)
 
 
-async def test_allow_lists_the_methods(start_edge: Any) -> None:
+async def test_the_allow_header_lists_the_methods_that_the_path_supports(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/v1/kv/a")).headers["Allow"] == "DELETE, GET, HEAD, PATCH, PUT"
 
 
 @pytest.mark.breaks_connections
-async def test_a_bug_is_a_500_of_unknown_outcome_and_is_logged(
+async def test_an_unexpected_exception_in_a_write_is_logged_and_gives_500_with_unknown_outcome(
     start_edge: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with start_edge() as edge:
@@ -142,7 +144,9 @@ async def test_a_broken_invariant_ends_the_process(
     assert (answer.status, answer.body["outcome"]) == (500, "unknown")
 
 
-async def test_the_complaints_are_few(start_edge: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_log_lines_about_failed_requests_are_rate_limited(
+    start_edge: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     async with start_edge() as edge:
         edge.store.fail = errors.NoLeader("m")
         for _ in range(100):
@@ -151,7 +155,7 @@ async def test_the_complaints_are_few(start_edge: Any, caplog: pytest.LogCapture
     assert 10 <= len(lines) < 100
 
 
-async def test_the_deadline_is_the_clients_or_five_seconds(start_edge: Any) -> None:
+async def test_the_request_deadline_comes_from_the_timeout_header_or_defaults_to_five_seconds(start_edge: Any) -> None:
     async with start_edge() as edge:
         for header in ({}, {"X_DKV_Timeout": "2"}, {"X_DKV_Timeout": "500ms"}, {"X_DKV_Timeout": "0.25s"}):
             await edge.ask("GET", "/v1/kv/a", **header)

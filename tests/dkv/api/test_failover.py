@@ -47,7 +47,7 @@ async def test_a_write_whose_answer_was_lost_takes_effect_once(start_edge, targe
 
 
 @pytest.mark.parametrize(("level", "headers"), [(6, {}), (7, {"X_DKV_Mark": "100", "Idempotency_Key": "own"})])
-async def test_no_repeat_beside_released_nodes_or_for_a_caller_that_repeats(start_edge, level, headers):
+async def test_a_forwarded_write_is_not_retried_in_an_old_cluster_or_if_the_caller_retries(start_edge, level, headers):
     async with pair(start_edge, level) as (leader, follower):
         lose_first_answer(leader)
         answer = await follower.ask("PUT", "/v1/kv/k?forward=1", "v", **headers)
@@ -55,7 +55,7 @@ async def test_no_repeat_beside_released_nodes_or_for_a_caller_that_repeats(star
 
 
 @pytest.mark.slow
-async def test_a_silent_leader_is_left_when_the_forwarding_node_itself_leads(start_edge):
+async def test_a_follower_that_becomes_leader_stops_waiting_for_the_unresponsive_old_leader(start_edge):
     def elect():
         own = follower.store
         own.machine, own.index, own.fail, own.leader = leader.machine, leader.index, None, LeaderHint("n1", "")
@@ -75,7 +75,9 @@ async def test_a_silent_leader_is_left_when_the_forwarding_node_itself_leads(sta
         ("/v1/txn", {"then": [command("get", "k"), command("delete", "k")]}, None, "ANSWER_LOST", "unknown"),
     ],
 )
-async def test_after_a_doubt_only_a_stored_refusal_is_not_applied(start_edge, target, body, later, code, outcome):
+async def test_after_a_lost_reply_only_a_stored_refusal_is_reported_as_not_applied(
+    start_edge, target, body, later, code, outcome
+):
     async with pair(start_edge) as (leader, follower):
         await leader.write([Command(Op.SET, "k", "v")], deadline=0)
         lose_first_answer(leader, lambda: setattr(leader, "fail", later))
@@ -85,7 +87,7 @@ async def test_after_a_doubt_only_a_stored_refusal_is_not_applied(start_edge, ta
 
 
 @pytest.mark.parametrize("later", [NoLeader("None."), NotLeader("Other.", leader=LeaderHint("n3", "127.0.0.1:9"))])
-async def test_a_node_without_a_majority_gives_up_and_does_not_redirect(start_edge, later):
+async def test_a_forwarding_node_without_a_majority_stops_retrying_and_does_not_redirect(start_edge, later):
     def lose_majority():
         leader.fail, follower.store.has_majority = later, False
         clock.now = lambda: 1000.0 + (len(leader.deadlines) > attempts + 1)
@@ -99,7 +101,7 @@ async def test_a_node_without_a_majority_gives_up_and_does_not_redirect(start_ed
 
 
 @pytest.mark.parametrize(("is_in_doubt", "status"), [(False, 200), (True, 410)])
-async def test_an_old_mark_is_renewed_only_before_any_doubt(start_edge, is_in_doubt, status):
+async def test_an_expired_mark_is_renewed_only_if_no_attempt_had_an_unknown_outcome(start_edge, is_in_doubt, status):
     async def lost_unapplied(commands, *, deadline):
         del leader.write
         raise LeadershipLost("Deposed.")
@@ -111,7 +113,7 @@ async def test_an_old_mark_is_renewed_only_before_any_doubt(start_edge, is_in_do
         assert (await follower.ask("POST", "/?forward=1", INCR)).status == status
 
 
-async def test_a_lock_counts_the_time_that_it_spent_at_the_former_leader(start_edge):
+async def test_a_retried_lock_request_reports_the_time_waited_at_the_former_leader(start_edge):
     clock = standing_clock()
     async with pair(start_edge, clock=clock) as (leader, follower):
         lose_first_answer(leader, lambda: setattr(clock, "now", lambda: 1020.0))
@@ -120,7 +122,7 @@ async def test_a_lock_counts_the_time_that_it_spent_at_the_former_leader(start_e
 
 
 @pytest.mark.parametrize(("level", "stamp", "status"), [(7, "mine", 400), (6, f"{'0' * 24} 100 0", 503)])
-async def test_a_stamp_is_never_ignored(start_edge, level, stamp, status):
+async def test_a_write_with_an_unusable_stamp_header_is_refused_and_not_applied(start_edge, level, stamp, status):
     async with start_edge(await marking(level)) as edge:
         answer = await edge.ask("PUT", "/v1/kv/k", "v", X_DKV_Stamp=stamp)
         assert (answer.status, edge.store.machine.get("k")) == (status, None)

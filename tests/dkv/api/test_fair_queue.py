@@ -33,7 +33,7 @@ def serve_one(queue, now):
     return queue.remove(next(iter(queue.running)), now)
 
 
-def test_costs_follow_commands_and_bytes():
+def test_the_cost_class_of_a_request_depends_on_its_commands_and_bytes():
     def job(body):
         return costs.of_body(json.dumps(body).encode(), is_single=False)
 
@@ -44,14 +44,14 @@ def test_costs_follow_commands_and_bytes():
 
 
 @pytest.mark.parametrize("other", [{"caller": "other"}, {"timeout_s": 2.5}])
-def test_another_flow_waits_for_one_job_and_has_room_in_a_full_queue(other):
+def test_a_second_flow_is_admitted_to_a_full_queue_and_waits_for_at_most_one_job(other):
     queue = FairQueue(1000, 50)
     assert [bool(offer(queue, 1000).retry_after_s) for _ in range(52)] == [False] * 51 + [True]
     job = offer(queue, 1000, **other)
     assert job in serve_one(queue, 0.1) + serve_one(queue, 0.2)
 
 
-def test_senders_that_find_the_queue_full_return_one_by_one_within_a_further_timeout():
+def test_a_full_queue_staggers_retry_after_times_over_at_most_one_timeout():
     queue = FairQueue(1000, 2)
     times_s = [offer(queue, 1000).retry_after_s for _ in range(200)][3:]
     assert times_s[:3] == pytest.approx([0.1, 0.15, 0.2])
@@ -60,7 +60,7 @@ def test_senders_that_find_the_queue_full_return_one_by_one_within_a_further_tim
 
 
 @pytest.mark.parametrize("starts", [0, 1, SAMPLES])
-def test_one_slow_start_sends_nobody_away_for_more_than_three_timeouts(starts):
+def test_retry_after_is_capped_at_three_timeouts_after_a_slow_start(starts):
     queue = FairQueue(1000, 1024)
     jobs = [offer(queue, 1000) for _ in range(100)]
     for _ in range(starts):
@@ -71,7 +71,7 @@ def test_one_slow_start_sends_nobody_away_for_more_than_three_timeouts(starts):
 
 
 @pytest.mark.parametrize(("burst", "is_refused"), [(49, False), (80, True)])
-def test_only_a_burst_beyond_its_deadline_is_refused_and_early(burst, is_refused):
+def test_a_burst_is_refused_early_and_only_if_it_cannot_meet_its_deadline(burst, is_refused):
     queue = FairQueue(1000, 1000)
     jobs, refused_at = [offer(queue, 1000) for _ in range(burst)], {}
     for step in range(1, 60):
@@ -100,7 +100,7 @@ def test_no_class_starves_and_the_capacity_is_exceeded_by_one_job_a_class_at_mos
 
 
 @pytest.mark.parametrize(("round_trip_s", "running_max"), [(0.001, 4), (0.2, 24)])
-def test_the_window_fills_a_far_cluster_and_stays_small_at_a_near_one(round_trip_s, running_max):
+def test_the_admission_window_keeps_the_cpu_busy_and_stays_small_at_low_latency(round_trip_s, running_max):
     """One processor takes 20 ms for each job, which then waits for the round trip."""
     window, ends, numbers, now, free_at, done, running = Window(), [], count(), 0.0, 0.0, 0, []
     while now < 60:
@@ -116,7 +116,7 @@ def test_the_window_fills_a_far_cluster_and_stays_small_at_a_near_one(round_trip
     assert max(running) <= running_max
 
 
-def test_cheap_requests_narrow_the_window_for_a_while():
+def test_cheap_requests_temporarily_halve_the_admission_window_for_bulk_requests():
     window = Window()
     window.cheap_count = 1
     assert (window.size(0.0), window.size(SHARED_S)) == (WINDOW_MIN // 2, WINDOW_MIN)
@@ -138,7 +138,9 @@ def test_cheap_requests_narrow_the_window_for_a_while():
     ids=["batch", "txn", "value", "get", "page", "short page", "get in a batch", "get in a txn"],
 )
 @pytest.mark.slow
-async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(start_edge, request_, caplog):
+async def test_cheap_requests_and_renewals_are_served_while_excess_bulk_requests_are_refused(
+    start_edge, request_, caplog
+):
     clock = standing_clock()
     async with start_edge(clock=clock, limits=Limits(in_flight_body_bytes_max=8_000_000)) as edge:
         await edge.ask("PUT", "/v1/kv/large", "v" * 1_000_000)
@@ -182,7 +184,7 @@ async def test_a_queued_write_whose_connection_was_reset_is_not_served(start_edg
 
 
 @pytest.mark.asyncio
-async def test_stalled_requests_give_up_their_shares(start_edge, monkeypatch):
+async def test_stalled_bulk_requests_release_their_capacity_to_new_requests(start_edge, monkeypatch):
     monkeypatch.setattr("dkv.api.admission.bulk.LATE_TICK_S", 60)  # On a busy machine, no request counts as stalled.
     async with start_edge() as edge:
         gate = edge.store.gate = asyncio.Event()
@@ -195,7 +197,7 @@ async def test_stalled_requests_give_up_their_shares(start_edge, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_a_caller_that_was_gone_before_it_was_accepted_has_no_address(start_edge):
+async def test_a_connection_reset_before_it_was_accepted_has_an_empty_client_address(start_edge):
     async with start_edge(fast_lane=True) as edge:
         with socket.create_server(("127.0.0.1", 0)) as listener:
             with socket.create_connection(listener.getsockname()) as gone:

@@ -38,7 +38,7 @@ async def port():
 
 
 @pytest.mark.asyncio
-async def test_set_look_and_heal(port) -> None:
+async def test_faults_can_be_set_listed_and_cleared_through_the_fault_port(port) -> None:
     status, healthy = await port.ask("GET", "/faults")
     assert status == 200
     assert set(healthy) == {"links", "clock", "disk", "points", "hits", "effects", "disk_effects"}
@@ -77,7 +77,9 @@ async def test_set_look_and_heal(port) -> None:
         ("PUT", "/faults/weather", {}, 404, "ROUTE_NOT_FOUND", "/faults/disk"),
     ],
 )
-async def test_refusals(port, method, path, body, status, code, sentence) -> None:
+async def test_an_invalid_fault_request_is_refused_with_a_reason_and_changes_nothing(
+    port, method, path, body, status, code, sentence
+) -> None:
     before = (await port.ask("GET", "/faults"))[1]["links"]
     got, document = await port.ask(method, path, body)
     assert (got, document["code"], document["outcome"]) == (status, code, "not_applied")
@@ -86,13 +88,13 @@ async def test_refusals(port, method, path, body, status, code, sentence) -> Non
 
 
 @pytest.mark.asyncio
-async def test_a_web_page_cannot_reach_it_by_another_name(port) -> None:
+async def test_the_fault_port_refuses_a_foreign_host_header(port) -> None:
     status, document = await port.ask("DELETE", "/faults", headers={"Host": "evil.example"})
     assert (status, document["code"]) == (400, "BAD_REQUEST")
 
 
 @pytest.mark.asyncio
-async def test_a_port_that_is_taken_is_a_clear_error() -> None:
+async def test_a_fault_port_already_in_use_raises_a_startup_error_naming_the_option() -> None:
     server = FaultPort(Faults(random.Random(0)))
     with socket.create_server(("127.0.0.1", 0)) as taken:
         with pytest.raises(StartupError, match="--fault-port: cannot listen"):

@@ -39,7 +39,7 @@ async def stranger(script: Any) -> AsyncIterator[tuple[str, list[bytes]]]:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", seen
 
 
-async def test_forward_answers_as_the_leader_does(start_edge: Any) -> None:
+async def test_a_forwarded_request_returns_the_leaders_status_and_headers(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge() as follower:
         leader.store.name = "n9"
         follow(follower, leader.rest)
@@ -57,7 +57,7 @@ async def test_forward_answers_as_the_leader_does(start_edge: Any) -> None:
     assert large.status == 200
 
 
-async def test_a_node_can_be_told_to_forward_always(start_edge: Any) -> None:
+async def test_a_follower_in_forward_mode_forwards_by_default_but_never_forwards_leave(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower:
         follow(follower, leader.rest)
         follower.operations.fail = follower.store.fail
@@ -70,7 +70,7 @@ async def test_a_node_can_be_told_to_forward_always(start_edge: Any) -> None:
         assert leader.operations.calls == [("remove", "n3")], "the leader is not made to leave"
 
 
-async def test_a_client_behind_a_balancer_is_not_sent_on_by_a_leader_that_leads_no_more(start_edge: Any) -> None:
+async def test_forward_mode_answers_503_instead_of_redirecting_if_the_leader_was_deposed(start_edge: Any) -> None:
     async with start_edge() as former, start_edge(on_follower=OnFollower.FORWARD) as follower:
         follow(former, "127.0.0.1:9")
         follow(follower, former.rest)
@@ -78,7 +78,7 @@ async def test_a_client_behind_a_balancer_is_not_sent_on_by_a_leader_that_leads_
     assert (answer.status, answer.body["outcome"], answer.body["retryable"]) == (503, "not_applied", True)
 
 
-async def test_the_leader_learns_that_a_forwarded_waiter_has_gone(start_edge: Any) -> None:
+async def test_the_leader_drops_a_forwarded_lock_waiter_whose_client_disconnected(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower, asyncio.timeout(30):
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/a?id=holder&ttl=60")
@@ -93,7 +93,7 @@ async def test_the_leader_learns_that_a_forwarded_waiter_has_gone(start_edge: An
         assert (await leader.ask("PUT", "/v1/locks/a?id=next&ttl=5&wait=20")).status == 200
 
 
-async def test_at_most_one_hop(start_edge: Any) -> None:
+async def test_a_request_is_forwarded_at_most_once_and_then_redirected(start_edge: Any) -> None:
     async with start_edge() as third, start_edge(on_follower=OnFollower.FORWARD) as second, start_edge() as first:
         follow(second, third.rest)
         follow(first, second.rest)
@@ -104,7 +104,7 @@ async def test_at_most_one_hop(start_edge: Any) -> None:
         assert not third.store.writes
 
 
-async def test_a_leader_that_cannot_be_reached_means_not_applied(start_edge: Any, unused_tcp_port: int) -> None:
+async def test_forwarding_to_an_unreachable_leader_reports_not_applied(start_edge: Any, unused_tcp_port: int) -> None:
     async with start_edge() as follower:
         follow(follower, f"127.0.0.1:{unused_tcp_port}")
         answer = await follower.ask("PUT", "/v1/kv/a?forward=1", "1")
@@ -113,7 +113,7 @@ async def test_a_leader_that_cannot_be_reached_means_not_applied(start_edge: Any
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-async def test_a_connection_that_is_cut_after_sending_means_unknown_and_is_not_repeated(
+async def test_a_forwarded_write_cut_off_after_sending_reports_unknown_and_is_not_retried(
     start_edge: Any, method: str
 ) -> None:
     async def first_answers_then_cuts(writer: asyncio.StreamWriter, count: int) -> bool:
@@ -131,7 +131,7 @@ async def test_a_connection_that_is_cut_after_sending_means_unknown_and_is_not_r
         assert len(seen) == 2
 
 
-async def test_a_reply_that_breaks_off_means_unknown(start_edge: Any) -> None:
+async def test_a_truncated_reply_from_the_leader_reports_an_unknown_outcome(start_edge: Any) -> None:
     async def half(writer: asyncio.StreamWriter, count: int) -> bool:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 200\r\n\r\n{")
         await writer.drain()
@@ -143,7 +143,7 @@ async def test_a_reply_that_breaks_off_means_unknown(start_edge: Any) -> None:
     assert (answer.status, answer.body["outcome"]) == (503, "unknown")
 
 
-async def test_a_leader_that_is_silent_means_unknown_at_the_deadline(start_edge: Any) -> None:
+async def test_forwarding_to_an_unresponsive_leader_times_out_with_an_unknown_outcome(start_edge: Any) -> None:
     async def silent(writer: asyncio.StreamWriter, count: int) -> bool:
         return True
 
@@ -155,7 +155,7 @@ async def test_a_leader_that_is_silent_means_unknown_at_the_deadline(start_edge:
         assert 0.0 < float(timeout.split(b": ")[1]) < 2
 
 
-async def test_a_leader_that_answers_once_and_then_falls_silent_means_unknown(start_edge: Any) -> None:
+async def test_forwarding_times_out_as_unknown_if_the_leader_answers_once_and_then_hangs(start_edge: Any) -> None:
     """Only a dial that times out at a leader which has just answered means that it is busy and nothing was sent."""
 
     async def answers_once(writer: asyncio.StreamWriter, count: int) -> bool:
@@ -180,7 +180,9 @@ async def test_a_leader_that_answers_once_and_then_falls_silent_means_unknown(st
         ("DELETE /v1/kv?prefix=a&forward", b"{}"),
     ],
 )
-async def test_a_write_with_expect_is_unknown_once_it_was_forwarded(start_edge: Any, request_line, body) -> None:
+async def test_a_forwarded_expect_100_write_reports_unknown_if_the_leader_hangs_up(
+    start_edge: Any, request_line, body
+) -> None:
     async def hang_up(writer: asyncio.StreamWriter, count: int) -> bool:
         return False
 
@@ -197,7 +199,7 @@ async def test_a_write_with_expect_is_unknown_once_it_was_forwarded(start_edge: 
     assert b'"outcome":"unknown"' in answer
 
 
-async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown_if_the_leader_is_silent(start_edge) -> None:
+async def test_a_half_closed_forwarded_lock_wait_reports_unknown_if_the_leader_hangs(start_edge) -> None:
     async with start_edge() as leader, start_edge() as follower:
         follow(follower, leader.rest)
         await leader.ask("PUT", "/v1/locks/l?id=a&ttl=30")
@@ -216,7 +218,9 @@ async def test_a_forwarded_wait_whose_client_closes_its_side_is_unknown_if_the_l
     ("method", "target", "body"),
     [("PUT", "/v1/kv/k?raw=TRUE&", b"v"), ("POST", "/leader?", None), ("PATCH", "/v1/shards?", {"balance": True})],
 )
-async def test_what_a_leader_accepts_a_follower_does(start_edge, method, target, body, value, status):
+async def test_a_follower_forwards_or_redirects_every_request_form_that_the_leader_accepts(
+    start_edge, method, target, body, value, status
+):
     async with start_edge() as leader, start_edge() as follower:
         follow(follower, leader.rest)
         follower.operations.fail = follower.store.fail

@@ -35,7 +35,7 @@ async def places_with(status, edge, **headers):
 
 @pytest.mark.parametrize("header", [None, "Bearer", "Bearer wrong", f"Basic {ROOTS[0]}", "Bearer é"])
 @pytest.mark.parametrize("guards_probes", [False, True])
-async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
+async def test_every_route_except_pages_and_unguarded_probes_requires_a_token(start_edge, header, guards_probes):
     async with start_edge(policy=policy(guards_probes=guards_probes)) as edge:
         refused = await places_with(401, edge, **({"Authorization": header} if header else {}))
         assert set(OPERATIONS) - refused == (PAGES if guards_probes else PAGES | PROBES)
@@ -43,13 +43,13 @@ async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
         assert (await edge.ask("GET", "/v1/kv/a")).headers["WWW-Authenticate"].startswith("Bearer")
 
 
-async def test_a_python_client_without_a_token_is_told_its_argument(start_edge):
+async def test_the_unauthorized_error_names_the_python_clients_token_argument(start_edge):
     async with start_edge(policy=policy()) as edge, AsyncClient(edge.rest, 60) as client:
         with pytest.raises(Unauthorized, match="Python client token="):
             await client.get("a")
 
 
-async def test_the_cluster_itself_is_for_admins(start_edge):
+async def test_cluster_management_routes_require_an_admin_token(start_edge):
     async with start_edge(policy=policy()) as edge:
         edge.server.serve_watches(
             Mock(**dict.fromkeys(("begin.side_effect", "read_key.side_effect"), BadRequest("Let in.")))
@@ -97,7 +97,7 @@ def requests_for(key):
 
 
 @pytest.mark.parametrize(("key", "may"), [("w/a", (1, 1)), ("r/a", (1, 0)), ("w", (0, 0)), ("x/w/", (0, 0))])
-async def test_prefixes_hold_on_every_way_to_a_key(start_edge, key, may):
+async def test_token_prefix_rights_are_enforced_on_every_route_that_accesses_a_key(start_edge, key, may):
     async with start_edge(policy=policy()) as edge:
         headers = {**await shop(edge), "Connection": "close"}  # Each request begins in the lane.
         for requests, allowed in zip(requests_for(key), may, strict=True):
@@ -142,7 +142,7 @@ async def test_rights_are_checked_for_every_item_of_a_request(start_edge, place)
                     assert is_allowed or len(edge.store.writes) == written, body
 
 
-async def test_the_next_page_of_somebody_else_opens_nothing(start_edge):
+async def test_a_page_token_from_another_caller_does_not_bypass_prefix_rights(start_edge):
     async with start_edge(policy=policy()) as edge:
         headers = await shop(edge)
         await edge.ask("POST", "/", [{"cmd": "set", "key": key, "val": ""} for key in ("r/1", "r/2", "x")], **ROOT)
@@ -151,7 +151,7 @@ async def test_the_next_page_of_somebody_else_opens_nothing(start_edge):
             assert (await edge.ask("GET", f"/v1/kv?token={page.body['next']}", **headers)).status == status
 
 
-async def test_a_token_is_kept_as_its_hash_changed_and_revoked(start_edge, caplog):
+async def test_a_token_is_stored_only_as_a_hash_and_can_be_changed_and_revoked(start_edge, caplog):
     async with start_edge(policy=policy()) as edge:
         headers = await shop(edge)
         token = headers["Authorization"].split()[1]
@@ -183,19 +183,19 @@ async def test_a_token_is_kept_as_its_hash_changed_and_revoked(start_edge, caplo
         ("a", b""),
     ],
 )
-async def test_what_is_no_token(start_edge, name, body):
+async def test_an_invalid_token_name_or_definition_gets_400(start_edge, name, body):
     async with start_edge(policy=policy()) as edge:
         assert (await edge.ask("PUT", f"/v1/tokens/{name}", body, **ROOT)).status == 400
 
 
 @pytest.mark.parametrize("open_policy", [Policy(), policy(allows_anonymous=True)])
-async def test_nobody_without_a_token_can_close_a_cluster(start_edge, open_policy):
+async def test_an_anonymous_caller_cannot_create_a_token_on_an_open_cluster(start_edge, open_policy):
     async with start_edge(policy=open_policy) as edge:
         assert (await edge.ask("PUT", "/v1/kv/a", "v")).status == 200
         assert (await edge.ask("PUT", "/v1/tokens/mine", {"admin": True})).status == 403
 
 
-async def test_a_node_without_its_token_file_is_no_way_around(start_edge):
+async def test_a_node_without_a_token_file_still_requires_a_token_once_tokens_exist(start_edge):
     async with start_edge(policy=policy()) as edge, start_edge(edge.store) as forgotten:
         await shop(edge)
         assert (await forgotten.ask("GET", "/v1/kv/a")).status == 401
@@ -203,7 +203,7 @@ async def test_a_node_without_its_token_file_is_no_way_around(start_edge):
 
 @pytest.mark.parametrize("path", ["/v1/kv/r/a", "/v1/kv?prefix=r/", "/v1/locks/r/a", "/v1/tokens"])
 @pytest.mark.parametrize("was_revoked", [False, True])
-async def test_a_node_that_is_behind_judges_by_what_it_catches_up_with(start_edge, path, was_revoked):
+async def test_a_lagging_node_checks_a_token_against_its_state_after_catching_up(start_edge, path, was_revoked):
     async with start_edge(policy=policy()) as leader, start_edge(policy=policy()) as behind:
         token = (await leader.ask("PUT", "/v1/tokens/a", {"admin": True}, **ROOT)).body["token"]
         states = [KeyValue(), leader.store.machine]
@@ -216,7 +216,7 @@ async def test_a_node_that_is_behind_judges_by_what_it_catches_up_with(start_edg
 
 
 @pytest.mark.parametrize("path", ["/", "/v1/txn"])
-async def test_a_write_that_waits_in_the_queue_meets_a_revocation(start_edge, path):
+async def test_a_queued_write_gets_401_if_its_token_is_revoked_while_it_waits(start_edge, path):
     sets = [{"cmd": "set", "key": "w/a", "val": "v" * 1_000_000}]
     async with start_edge(policy=policy(), clock=standing_clock()) as edge:
         headers, bulk = await shop(edge), edge.server._admission.bulk
@@ -232,7 +232,7 @@ async def test_a_write_that_waits_in_the_queue_meets_a_revocation(start_edge, pa
 
 
 @pytest.mark.parametrize(("rights", "status"), [(None, 401), ({"write": ["other/"]}, 403)])
-async def test_a_lock_passes_by_a_waiter_that_has_lost_its_rights(start_edge, rights, status):
+async def test_a_lock_is_not_granted_to_a_waiter_that_has_lost_its_rights(start_edge, rights, status):
     async with start_edge(policy=policy()) as edge:
         headers, machine = await shop(edge), edge.store.machine
         await edge.ask("PUT", "/v1/locks/w/job?id=a&ttl=600", **ROOT)
@@ -245,7 +245,9 @@ async def test_a_lock_passes_by_a_waiter_that_has_lost_its_rights(start_edge, ri
 
 
 @pytest.mark.parametrize(("is_revoked", "status"), [(False, b"200"), (True, b"401")])
-async def test_an_admin_whose_body_comes_late_meets_a_revocation(start_edge, is_revoked, status):
+async def test_an_admin_request_is_refused_if_its_token_is_revoked_before_the_body_arrives(
+    start_edge, is_revoked, status
+):
     async with start_edge(policy=policy()) as edge:
         await edge.ask("PUT", "/v1/tokens/boss", {"admin": True, "sha256": hash_of("b" * 20)}, **ROOT)
         reader, writer = await asyncio.open_connection(*edge.rest.split(":"))
@@ -260,13 +262,13 @@ async def test_an_admin_whose_body_comes_late_meets_a_revocation(start_edge, is_
         assert line.split()[1] == status
 
 
-async def test_a_node_that_is_cut_off_calls_no_token_wrong(start_edge):
+async def test_a_node_without_a_leader_answers_an_unknown_token_with_503_instead_of_401(start_edge):
     async with start_edge(FakeStore(fail=NoLeader("Alone.")), policy=policy()) as edge:
         assert (await edge.ask("GET", "/v1/kv/a", Authorization="Bearer new")).status == 503
         assert (await edge.ask("GET", "/status", **ROOT)).status == 200
 
 
-async def test_followers_forward_for_whoever_would_lose_the_token(start_edge):
+async def test_a_follower_forwards_for_clients_that_would_drop_the_token_on_a_redirect(start_edge):
     async with start_edge(policy=policy()) as leader:
         elsewhere = NotLeader("No.", leader=LeaderHint("n1", leader.rest))
         async with start_edge(FakeStore("n2", fail=elsewhere), policy=policy()) as follower:
@@ -280,7 +282,7 @@ async def test_followers_forward_for_whoever_would_lose_the_token(start_edge):
             assert (await follower.ask("PUT", "/v1/kv/a", "v", **ROOT)).body["code"] == "NO_LEADER"
 
 
-async def test_a_node_that_is_told_to_forward_does_so_on_every_route(start_edge):
+async def test_forward_mode_forwards_on_every_route_even_if_the_client_keeps_its_token(start_edge):
     async with start_edge(policy=policy()) as leader:
         store = FakeStore("n2", fail=NotLeader("No.", leader=LeaderHint("n1", leader.rest)))
         async with start_edge(store, policy=policy(), on_follower=OnFollower.FORWARD) as follower:
@@ -289,7 +291,7 @@ async def test_a_node_that_is_told_to_forward_does_so_on_every_route(start_edge)
 
 
 @pytest.mark.parametrize(("change", "code"), [("DELETE", b"UNAUTHORIZED"), ("PATCH", b"FORBIDDEN")])
-async def test_a_watch_ends_with_its_right(start_edge, inside, change, code):
+async def test_a_watch_ends_when_its_token_is_revoked_or_loses_the_read_right(start_edge, inside, change, code):
     watched = Watched(inside)
     async with start_edge(watched, policy=policy()) as edge:
         headers = await shop(edge)
@@ -305,7 +307,7 @@ async def test_a_watch_ends_with_its_right(start_edge, inside, change, code):
 
 
 @pytest.mark.parametrize("former", ["c1", "c3; origin=c1"])
-async def test_a_client_that_knows_both_clusters_uses_one(start_edge, former):
+async def test_a_client_with_addresses_of_two_clusters_reads_and_writes_only_one_cluster(start_edge, former):
     async with (
         start_edge(FakeStore(cluster=former)) as old,
         start_edge(FakeStore(cluster="c2; origin=c1")) as new,
@@ -326,14 +328,14 @@ async def test_a_client_that_knows_both_clusters_uses_one(start_edge, former):
 @pytest.mark.parametrize(
     ("cluster", "strict", "status"), [("c1", "1", 200), ("c2", "1", 421), ("c2", "0", 200), ("c2", None, 200)]
 )
-async def test_another_cluster_is_refused_if_the_request_asks_for_that(start_edge, cluster, strict, status):
+async def test_a_cluster_id_mismatch_is_refused_only_with_the_strict_header(start_edge, cluster, strict, status):
     headers = {"X_DKV_Cluster": cluster} | ({"X_DKV_Cluster_Strict": strict} if strict else {})
     async with start_edge() as edge:
         assert (await edge.ask("PUT", "/v1/kv/a", "1", **headers)).status == status
         assert bool(edge.store.writes) == (status == 200)
 
 
-async def test_a_client_outlives_a_cluster_that_was_wiped(start_edge):
+async def test_a_client_keeps_working_after_its_cluster_is_recreated_with_a_new_id(start_edge):
     async with start_edge() as edge, AsyncClient(edge.rest, timeout=60) as client:
         await client.set("a", "1")
         edge.store.cluster = "c2"
@@ -356,7 +358,7 @@ async def reach(edge, level):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-async def test_each_token_has_ids_of_its_own_and_all_root_tokens_have_the_same(start_edge, write):
+async def test_idempotency_keys_are_scoped_per_token_and_shared_by_all_root_tokens(start_edge, write):
     async with start_edge(policy=policy()) as edge:
         await reach(edge, features.SCOPED_IDS)
         team, other_root = await shop(edge), {"Authorization": f"Bearer {ROOTS[1]}"}
@@ -370,7 +372,7 @@ async def test_each_token_has_ids_of_its_own_and_all_root_tokens_have_the_same(s
         assert [await is_reused("w/3", other_root), await is_reused("w/3", team)] == [True, True]
 
 
-async def test_an_id_that_was_answered_before_the_upgrade_still_gets_its_answer(start_edge):
+async def test_an_idempotency_key_used_before_the_scoped_ids_upgrade_returns_its_first_reply(start_edge):
     async with start_edge(policy=policy()) as edge:
         await reach(edge, features.JOURNAL)
         team = {**await shop(edge), "Idempotency_Key": "order-17"}
@@ -382,7 +384,7 @@ async def test_an_id_that_was_answered_before_the_upgrade_still_gets_its_answer(
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-async def test_no_route_takes_an_id_beyond_the_limit(start_edge, write):
+async def test_every_write_route_refuses_an_idempotency_key_over_128_characters(start_edge, write):
     async with start_edge() as edge:
         answer = await edge.ask(*write("a"), Idempotency_Key="i" * 129)
     assert (answer.status, edge.store.writes) == (400, [])

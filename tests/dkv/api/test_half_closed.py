@@ -43,7 +43,7 @@ async def statuses(edge, said, meanwhile=None):
     ],
     ids=["nothing", "sets", "another route", "a large body", "half a head", "a free lock"],
 )
-async def test_each_whole_request_is_answered(start_edge, said, answered):
+async def test_every_complete_request_is_answered_after_the_client_half_closes(start_edge, said, answered):
     async with start_edge(limits=PATIENT) as edge:
         edge.store.gate = asyncio.Event()
 
@@ -53,13 +53,13 @@ async def test_each_whole_request_is_answered(start_edge, said, answered):
         assert await statuses(edge, said, serve) == [200] * answered
 
 
-async def test_a_body_that_is_cut_is_neither_applied_nor_waited_for(start_edge):
+async def test_a_body_truncated_by_a_half_close_gets_400_at_once_and_is_not_applied(start_edge):
     async with start_edge(limits=PATIENT) as edge:
         assert await statuses(edge, LARGE[:5000]) == [400]
         assert edge.store.writes == []
 
 
-async def test_a_waiter_whose_grant_is_passed_on_is_not_told_that_it_has_the_lock(start_edge):
+async def test_a_half_closed_lock_waiter_gets_409_and_does_not_keep_the_lock(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/locks/jobs?id=a&ttl=10")
 

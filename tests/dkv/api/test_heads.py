@@ -73,7 +73,9 @@ OTHER = [
 
 
 @pytest.mark.parametrize(("raw", "expected"), HOT)
-def test_hot(raw: bytes, expected: tuple[object, ...]) -> None:
+def test_a_fast_lane_request_head_is_parsed_correctly_fresh_and_from_the_cache(
+    raw: bytes, expected: tuple[object, ...]
+) -> None:
     heads = Heads()
     for _ in range(2):  # read, then remembered
         found = heads.read(raw)
@@ -90,19 +92,19 @@ def test_hot(raw: bytes, expected: tuple[object, ...]) -> None:
 
 
 @pytest.mark.parametrize("raw", OTHER)
-def test_anything_else(raw: bytes) -> None:
+def test_an_unusual_request_head_is_left_to_the_full_parser(raw: bytes) -> None:
     heads = Heads()
     assert heads.read(raw) is None
     assert heads.read(raw) is None
 
 
-def test_the_headers_that_handlers_ask_for() -> None:
+def test_a_parsed_head_keeps_only_the_headers_that_handlers_use_in_canonical_case() -> None:
     found = Heads().read(head("GET /v1/kv/a HTTP/1.1", "x-dkv-timeout: 2s", "IDEMPOTENCY-KEY: k 1", "User-Agent: x"))
     assert found is not None
     assert found.headers == {"Host": found.headers["Host"], "X-DKV-Timeout": "2s", "Idempotency-Key": "k 1"}
 
 
-def test_what_is_remembered_is_bounded_and_never_unique() -> None:
+def test_the_head_cache_is_bounded_and_skips_long_heads_and_those_with_request_ids() -> None:
     heads = Heads()
     for number in range(3 * KEPT_HEADS_MAX):
         assert heads.read(head(f"GET /v1/kv/{number} HTTP/1.1")) is not None

@@ -43,7 +43,7 @@ def pki(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.slow
-async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, version):
+async def test_values_of_all_sizes_can_be_set_read_and_watched_over_tls(start_edge, inside, pki, version):
     context = pki.trusting()
     context.maximum_version = version
     async with (
@@ -58,7 +58,7 @@ async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, ver
             assert await client.get("a") == (await anext(events)).val == value
 
 
-async def test_plain_http_is_told_what_to_do_and_probes_go_on(start_edge, pki):
+async def test_plain_http_gets_tls_required_except_on_health_probes(start_edge, pki):
     async with start_edge(certificates=pki.of("n1"), policy=STRICT) as edge, AsyncClient(edge.rest, 60) as client:
         with pytest.raises(TlsRequired, match="ca="):
             await client.set("a", "v")
@@ -90,7 +90,7 @@ async def test_redirects_keep_the_scheme_and_forwarding_is_encrypted(start_edge,
     ],
 )
 @pytest.mark.slow
-async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, caplog, how, found, told):
+async def test_client_and_node_both_report_why_a_tls_handshake_failed(start_edge, pki, caplog, how, found, told):
     certificates = pki.spoiled("n1", how)
     async with start_edge(certificates=certificates) as edge, AsyncClient(edge.rest, 60, retry=ONCE, ca=pki.ca) as aio:
         with Client(edge.rest, 60, retry=ONCE, ca=pki.ca) as client, pytest.raises(Unreachable, match=found):
@@ -106,7 +106,7 @@ async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, c
 
 @pytest.mark.parametrize("plain_peers", [False, True])
 @pytest.mark.slow
-async def test_a_node_falls_back_to_plain_http_only_if_told_so(start_edge, pki, plain_peers):
+async def test_peer_calls_fall_back_to_plain_http_only_if_plain_peers_is_set(start_edge, pki, plain_peers):
     clock = MonotonicClock()
     calls = PeerCalls(clock, Egress(certificates=pki.of("n2", plain_peers=plain_peers)), unverified)
     async with start_edge() as plain, start_edge(certificates=pki.spoiled("n1", "expired")) as expired:
@@ -135,7 +135,7 @@ async def test_an_unverified_node_gets_the_root_token_only_if_tls_is_required(st
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01", b"\x16" + bytes(100)])
-async def test_half_a_handshake_keeps_no_place(start_edge, pki, sent):
+async def test_a_connection_with_an_incomplete_tls_handshake_is_closed_after_the_timeout(start_edge, pki, sent):
     async with start_edge(certificates=pki.of("n1"), limits=Limits(keepalive_timeout_s=0.1)) as edge:
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
         writer.write(sent)
@@ -143,7 +143,7 @@ async def test_half_a_handshake_keeps_no_place(start_edge, pki, sent):
         writer.close()
 
 
-async def test_slow_handshakes_get_a_pass_each_and_hosts_take_turns(monkeypatch):
+async def test_slow_handshakes_run_one_per_event_loop_pass_and_alternate_between_hosts(monkeypatch):
     monkeypatch.setattr(tls.time, "thread_time", lambda: float(len(done)))
     pacer, done = tls.Pacer(), []
     for host in "aaaab":
@@ -154,7 +154,9 @@ async def test_slow_handshakes_get_a_pass_each_and_hosts_take_turns(monkeypatch)
 
 
 @pytest.mark.parametrize(("others_s", "rest_s"), [(9000, 3000), (200, 300)])
-async def test_a_pacer_with_a_share_rests_as_far_as_other_work_needs_the_time(monkeypatch, others_s, rest_s):
+async def test_a_handshake_pacer_with_a_cpu_share_pauses_only_as_long_as_other_work_needs(
+    monkeypatch, others_s, rest_s
+):
     monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 1000.0 * len(done))
     pacer, done, rests_s = tls.Pacer(0.25), [], []
     pacer.add(lambda: done.append(1))
@@ -166,7 +168,9 @@ async def test_a_pacer_with_a_share_rests_as_far_as_other_work_needs_the_time(mo
 
 
 @pytest.mark.parametrize(("others_s", "steps"), [(0.001, 1), (0.04, 4), (5, 7)])
-async def test_a_long_pass_has_room_for_more_handshakes(monkeypatch, others_s, steps):
+async def test_more_handshakes_run_in_an_event_loop_pass_when_other_work_made_the_pass_long(
+    monkeypatch, others_s, steps
+):
     monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 0.003 * len(done))
     pacer, done = tls.Pacer(), []
     for _ in range(8):
@@ -175,7 +179,7 @@ async def test_a_long_pass_has_room_for_more_handshakes(monkeypatch, others_s, s
     assert len(done) == steps
 
 
-async def test_handshakes_take_turns_with_everything_else(monkeypatch):
+async def test_the_pacer_runs_a_limited_number_of_handshake_steps_per_loop_pass_in_order(monkeypatch):
     monkeypatch.setattr(tls.time, "thread_time", float)
     pacer, done, seen = tls.Pacer(), [], []
     for number in range(3 * tls.STEPS_PER_PASS):
@@ -186,7 +190,7 @@ async def test_handshakes_take_turns_with_everything_else(monkeypatch):
     assert (seen, done) == ([1, 2, 3], sorted(done))
 
 
-async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_edge, pki, tmp_path):
+async def test_clients_and_peers_accept_an_intermediate_ca_as_the_only_trust_anchor(start_edge, pki, tmp_path):
     mid, clock = Foreign("mid", Foreign("root")), MonotonicClock()
     leaf, ca = mid.leaf("n1"), bundle(tmp_path / "mid.pem", mid)
     (tmp_path / "key.pem").write_bytes(leaf.key_pem)
@@ -201,7 +205,7 @@ async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_
 
 
 @pytest.mark.slow
-async def test_a_running_client_takes_up_a_changed_file_of_authorities(start_edge, inside, pki, tmp_path, monkeypatch):
+async def test_a_running_client_reloads_a_changed_ca_file(start_edge, inside, pki, tmp_path, monkeypatch):
     other, file = Pki(tmp_path / "other"), tmp_path / "trusted.pem"
     file.write_bytes(other.ca.read_bytes())
     async with start_edge(Watched(inside), certificates=pki.of("n1"), policy=STRICT) as edge:
@@ -222,7 +226,7 @@ async def test_a_running_client_takes_up_a_changed_file_of_authorities(start_edg
     assert newest(as_of_a_command).get_ca_certs() == pki.trusting().get_ca_certs(), "the old authority is gone"
 
 
-async def test_a_name_may_end_in_a_dot(start_edge, pki, monkeypatch):
+async def test_tls_verification_accepts_a_host_name_with_a_trailing_dot(start_edge, pki, monkeypatch):
     resolve = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more, **named: resolve("127.0.0.1", *more, **named))
     async with start_edge(certificates=pki.of("n1")) as edge, AsyncClient(f"n1.:{edge.port}", 60, ca=pki.ca) as aio:
@@ -233,7 +237,9 @@ async def test_a_name_may_end_in_a_dot(start_edge, pki, monkeypatch):
 
 @pytest.mark.parametrize(("has_tls", "plain_peers"), [(True, False), (False, True), (False, False)])
 @pytest.mark.slow
-async def test_a_relay_dials_as_the_other_calls_of_a_node_do(start_edge, inside, pki, has_tls, plain_peers):
+async def test_a_watch_relay_follows_the_same_tls_rules_as_other_peer_calls(
+    start_edge, inside, pki, has_tls, plain_peers
+):
     egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))
     async with start_edge(Watched(inside), certificates=pki.of("n1") if has_tls else None) as edge:
         relay = Relay(

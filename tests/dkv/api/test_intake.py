@@ -24,7 +24,7 @@ def short_passes(monkeypatch):
     monkeypatch.setattr(intake, "RELEASES_PER_PASS", 1)
 
 
-async def test_a_burst_is_read_a_little_in_each_pass_and_a_probe_passes_it(start_edge, monkeypatch):
+async def test_a_burst_of_uploads_is_read_over_many_loop_passes_and_a_probe_overtakes_it(start_edge, monkeypatch):
     loop = asyncio.get_running_loop()
     probe = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
     reads = mock.create_autospec(intake.Intake._note_large_read, side_effect=intake.Intake._note_large_read)
@@ -61,7 +61,9 @@ def few_small_reads(monkeypatch):
 
 
 @pytest.mark.parametrize("path", [b"/v1/kv/k", b"/livez"])
-async def test_a_burst_of_small_requests_is_read_over_many_passes(path, start_edge, few_small_reads, monkeypatch):
+async def test_a_burst_of_small_requests_is_read_over_many_event_loop_passes(
+    path, start_edge, few_small_reads, monkeypatch
+):
     loop = asyncio.get_running_loop()
     request = b"GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path
     reads = mock.create_autospec(intake.Intake.note_read, side_effect=intake.Intake.note_read)
@@ -84,7 +86,7 @@ async def test_a_burst_of_small_requests_is_read_over_many_passes(path, start_ed
                 assert (await loop.sock_recv(each, 4096)).startswith(status)
 
 
-async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_small_reads, monkeypatch):
+async def test_a_released_small_request_is_not_paused_again_in_the_same_event_loop_pass(few_small_reads, monkeypatch):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: 100)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
     gate = intake.Intake(MonotonicClock(), lambda: transports)
@@ -96,7 +98,9 @@ async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_
 
 
 @pytest.mark.parametrize(("size_bytes", "released"), [(100, 2), (15_000, 1)])
-async def test_small_requests_are_released_by_count_and_size(size_bytes, released, few_small_reads, monkeypatch):
+async def test_paused_small_requests_are_released_within_a_count_and_byte_limit_per_pass(
+    size_bytes, released, few_small_reads, monkeypatch
+):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: size_bytes)
     monkeypatch.setattr(intake, "SMALL_BYTES_PER_PASS", intake.LARGE_BYTES)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
@@ -107,7 +111,7 @@ async def test_small_requests_are_released_by_count_and_size(size_bytes, release
     assert sum(not gate.holds(transport) for transport in transports) == released
 
 
-async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypatch):
+async def test_tls_uploads_paused_by_the_intake_limit_arrive_complete(start_edge, tmp_path, monkeypatch):
     waiting = mock.Mock(side_effect=intake.unread_bytes)
     monkeypatch.setattr(intake, "unread_bytes", waiting)
     pki = Pki(tmp_path)
@@ -126,7 +130,7 @@ async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypa
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "closed", "paused"])
-async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhile, monkeypatch):
+async def test_a_released_connection_resumes_reading_unless_closed_or_paused_by_its_protocol(meanwhile, monkeypatch):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transport = mock.Mock(is_closing=lambda: False)
     gate = intake.Intake(MonotonicClock(), lambda: [transport])
@@ -140,7 +144,7 @@ async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhil
     assert transport.resume_reading.called == (meanwhile == "nothing")
 
 
-async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monkeypatch):
+async def test_partly_read_requests_and_the_newest_one_are_released_ahead_of_a_burst(monkeypatch):
     monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(9)]
     for number, transport in enumerate(transports):
@@ -152,7 +156,7 @@ async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monke
     assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == [0, 5, 8]
 
 
-async def test_a_held_connection_is_not_closed_as_idle(start_edge):
+async def test_a_connection_paused_by_the_intake_limit_is_not_closed_as_idle(start_edge):
     async with start_edge() as edge:
         await edge.ask("GET", "/livez")
         [connection] = edge.server._server.connections

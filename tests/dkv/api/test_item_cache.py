@@ -12,7 +12,7 @@ from dkv.kv.structs import Query
 
 
 @pytest.mark.parametrize("size_bytes_max", [1_000, 10**6])
-def test_a_page_is_the_same_with_the_cache(monkeypatch, size_bytes_max):
+def test_a_scan_page_encodes_the_same_with_and_without_the_item_cache(monkeypatch, size_bytes_max):
     def items_of(found):
         return [(key, row.value, row.revision, row.expires_ms and row.expires_ms - now_ms) for key, row in found]
 
@@ -28,7 +28,7 @@ def test_a_page_is_the_same_with_the_cache(monkeypatch, size_bytes_max):
         assert len(cache._items) <= size_bytes_max // item_cache.ENTRY_BYTES + 1
 
 
-def test_a_row_is_made_once():
+def test_a_cached_row_is_not_encoded_again():
     rows = Rows()
     rows.put("a", "x", 1, 0, 0)
     page = read_stored_page(Query("", "", 5, False), rows, 0)

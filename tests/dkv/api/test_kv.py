@@ -16,7 +16,7 @@ from tests.dkv.api.followers import follow
 pytestmark = pytest.mark.asyncio
 
 
-async def test_the_seed_commands_round_trip(start_edge: Any) -> None:
+async def test_set_get_and_delete_commands_round_trip_through_post(start_edge: Any) -> None:
     async with start_edge() as edge:
         put = await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"})
         got = await edge.ask("POST", "/", {"cmd": "get", "key": "a"})
@@ -31,7 +31,7 @@ async def test_the_seed_commands_round_trip(start_edge: Any) -> None:
     assert missing.body["outcome"] == "not_applied"
 
 
-async def test_the_rest_twin(start_edge: Any) -> None:
+async def test_put_get_head_and_delete_on_the_rest_path_round_trip_a_value(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("PUT", "/v1/kv/a", {"val": "1"})).body["revision"] == 11
         assert (await edge.ask("PUT", "/v1/kv/a", "2")).body == {"val": "2", "revision": 12, "found": True}
@@ -59,7 +59,7 @@ async def test_a_key_in_a_path_is_percent_decoded(start_edge: Any, path: str, ke
         assert edge.store.writes == [(Command(Op.SET, key, "x"),)]
 
 
-async def test_compare_and_set(start_edge: Any) -> None:
+async def test_a_write_with_cas_is_applied_only_if_the_revision_matches(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("PUT", "/v1/kv/a?cas=0", "1")).status == 200
         taken = await edge.ask("PUT", "/v1/kv/a?cas=0", "2")
@@ -72,7 +72,7 @@ async def test_compare_and_set(start_edge: Any) -> None:
         assert (differ.status, differ.body["code"]) == (400, "BAD_REQUEST")
 
 
-async def test_an_id_makes_it_exactly_once_and_cannot_be_reused(start_edge: Any) -> None:
+async def test_an_idempotency_key_deduplicates_a_retry_and_is_refused_for_another_write(start_edge: Any) -> None:
     async with start_edge() as edge:
         first = await edge.ask("PUT", "/v1/kv/a", "1", Idempotency_Key="x")
         again = await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1", "id": "x"})
@@ -83,7 +83,7 @@ async def test_an_id_makes_it_exactly_once_and_cannot_be_reused(start_edge: Any)
     assert (both.status, both.body["code"]) == (400, "BAD_REQUEST")
 
 
-async def test_time_to_live_in_seconds(start_edge: Any) -> None:
+async def test_a_ttl_is_converted_to_milliseconds_and_never_rounded_to_zero(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1", "ttl": 1.5})
         await edge.ask("PUT", "/v1/kv/a?ttl=250ms", "1")
@@ -92,7 +92,9 @@ async def test_time_to_live_in_seconds(start_edge: Any) -> None:
 
 
 @pytest.mark.parametrize("level", list(Level))
-async def test_levels_reach_the_store_and_come_back(start_edge: Any, level: Level) -> None:
+async def test_the_read_level_reaches_the_store_and_is_echoed_in_a_response_header(
+    start_edge: Any, level: Level
+) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         by_query = await edge.ask("GET", f"/v1/kv/a?level={level}", X_DKV_Min_Index="11")
@@ -103,7 +105,7 @@ async def test_levels_reach_the_store_and_come_back(start_edge: Any, level: Leve
         assert [read["min_index"] for read in edge.store.reads] == [11, 0, 0]
 
 
-async def test_the_default_level_is_linearizable_and_freshness_goes_with_none(start_edge: Any) -> None:
+async def test_the_default_read_level_is_linearizable_and_freshness_requires_level_none(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("GET", "/v1/kv/a")
         await edge.ask("GET", "/v1/kv/a?level=none&freshness=500ms")
@@ -113,7 +115,7 @@ async def test_the_default_level_is_linearizable_and_freshness_goes_with_none(st
         assert refused.status == 400
 
 
-async def test_every_reply_says_who_answered_and_as_of_when(start_edge: Any) -> None:
+async def test_replies_carry_node_index_and_request_id_headers(start_edge: Any) -> None:
     async with start_edge() as edge:
         answer = await edge.ask("PUT", "/v1/kv/a", "1", X_Request_Id="mine-1")
         other = await edge.ask("GET", "/v1/kv/missing", X_Request_Id="bad id " + "x" * 200)
@@ -127,7 +129,7 @@ async def test_every_reply_says_who_answered_and_as_of_when(start_edge: Any) -> 
     assert "bad id" not in other.body["request_id"]
 
 
-async def test_a_batch_of_gets_is_one_read(start_edge: Any) -> None:
+async def test_a_batch_of_gets_is_served_by_a_single_store_read(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         batch = [{"cmd": "get", "key": "a", "level": "none"}, {"cmd": "get", "key": "b", "level": "weak"}]
@@ -177,7 +179,7 @@ async def test_a_batch_with_a_mutation_goes_through_the_log_in_order(start_edge:
         ),
     ],
 )
-async def test_a_batch_that_fails_in_part_is_not_a_200(
+async def test_a_partly_failed_batch_gets_409_with_a_reply_for_each_command(
     start_edge: Any, batch: list[Any], outcome: str, codes: list[str | None]
 ) -> None:
     async with start_edge() as edge:
@@ -187,7 +189,9 @@ async def test_a_batch_that_fails_in_part_is_not_a_200(
     assert answer.body["failed"] == len(batch) - 1
 
 
-async def test_a_reply_beyond_its_limit_is_refused(start_edge: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_batch_whose_reply_exceeds_the_size_limit_gets_413(
+    start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("dkv.api.replies.REPLY_VALUE_BYTES_MAX", 10)
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "123456")
@@ -351,7 +355,7 @@ async def test_a_bad_request_is_400_and_says_why(
         assert not edge.store.reads
 
 
-async def test_a_charset_that_makes_no_difference_is_none(start_edge: Any) -> None:
+async def test_a_declared_charset_is_ignored_for_ascii_text_and_for_json(start_edge: Any) -> None:
     """Many clients name one without a thought; JSON is UTF-8 whatever is said."""
     async with start_edge() as edge:
         for body, kind in (
@@ -365,7 +369,7 @@ async def test_a_charset_that_makes_no_difference_is_none(start_edge: Any) -> No
         assert (answer.status, answer.body.get("val")) == (200, "ä")
 
 
-async def test_cas_in_the_body_of_a_delete(start_edge: Any) -> None:
+async def test_a_delete_honours_a_cas_value_in_its_body(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         assert (await edge.ask("DELETE", "/v1/kv/a", {"cas": 10})).status == 409
@@ -375,7 +379,7 @@ async def test_cas_in_the_body_of_a_delete(start_edge: Any) -> None:
         assert (await edge.ask("DELETE", "/v1/kv/a", b"whatever")).status == 200
 
 
-async def test_no_cache_may_keep_an_answer(start_edge: Any) -> None:
+async def test_responses_carry_cache_control_no_store(start_edge: Any) -> None:
     async with start_edge() as leader, start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         targets = [
@@ -416,7 +420,7 @@ async def test_a_key_of_4096_bytes_fits_into_a_url(start_edge: Any, letter: str,
 
 @pytest.mark.parametrize("limit", [2**20, 1_500_000])
 @pytest.mark.slow
-async def test_a_refusal_for_size_names_the_limit_in_force(start_edge: Any, limit: int) -> None:
+async def test_a_too_large_error_states_the_currently_configured_limit(start_edge: Any, limit: int) -> None:
     def put(size: int) -> dict[str, str]:
         return {"cmd": "set", "key": f"k{size}", "val": "v" * size}
 
@@ -437,7 +441,7 @@ async def test_a_refusal_for_size_names_the_limit_in_force(start_edge: Any, limi
         assert (await edge.ask("POST", "/", put(limit))).status == 200
 
 
-async def test_keys_values_and_batches_have_limits(start_edge: Any) -> None:
+async def test_oversized_keys_values_and_batches_get_413(start_edge: Any) -> None:
     async with start_edge() as edge:
         largest = await edge.ask("PUT", "/v1/kv/" + "k" * 4096, {"val": "v" * 2**20})
         escaped = await edge.ask("PUT", "/v1/kv/a", b'"' + b"\\u0001" * 2**20 + b'"')
@@ -456,7 +460,7 @@ async def test_keys_values_and_batches_have_limits(start_edge: Any) -> None:
         assert len(edge.store.writes) == 2
 
 
-async def test_a_renewal_gives_another_time_to_live_and_changes_nothing_else(start_edge: Any) -> None:
+async def test_renewing_a_key_changes_its_ttl_but_not_its_value_or_revision(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a?ttl=10", "1")  # at revision 11; the clock stands still
         renewed = await edge.ask("PATCH", "/v1/kv/a?ttl=1m&cas=11")
@@ -468,7 +472,7 @@ async def test_a_renewal_gives_another_time_to_live_and_changes_nothing_else(sta
         assert (await edge.ask("GET", "/v1/kv/a?meta")).body["ttl"] == 30
 
 
-async def test_a_renewal_that_cannot_be_is_refused(start_edge: Any) -> None:
+async def test_a_renewal_of_a_missing_key_or_with_invalid_arguments_is_refused(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         answers = {

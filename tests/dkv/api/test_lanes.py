@@ -227,7 +227,9 @@ async def _reply(reader: asyncio.StreamReader, *, with_body: bool) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(scaled(8)))
-async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
+async def test_the_fast_lane_and_aiohttp_answer_random_requests_with_identical_bytes(
+    start_edge: Any, seed: int
+) -> None:
     rng = random.Random(seed)
     stores = [FakeStore(), FakeStore()]
     async with (
@@ -247,7 +249,9 @@ async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("on_follower", list(OnFollower))
-async def test_the_same_bytes_at_a_follower(start_edge: Any, on_follower: OnFollower) -> None:
+async def test_the_fast_lane_and_aiohttp_answer_with_identical_bytes_at_a_follower(
+    start_edge: Any, on_follower: OnFollower
+) -> None:
     rng = random.Random(5)
     async with start_edge(FakeStore("n2")) as leader:
         hint = LeaderHint("n2", leader.rest)
@@ -271,7 +275,9 @@ async def test_the_same_bytes_at_a_follower(start_edge: Any, on_follower: OnFoll
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [30, 5_000, BODY_BYTES_MAX - 20, BODY_BYTES_MAX, 300_000])
-async def test_the_same_bytes_however_a_body_comes(start_edge: Any, size_bytes: int) -> None:
+async def test_the_fast_lane_and_aiohttp_answer_identically_however_the_body_is_split(
+    start_edge: Any, size_bytes: int
+) -> None:
     rng = random.Random(size_bytes)
     body = b'{"cmd":"set","key":"a","val":"%b"}' % (b"v" * size_bytes)
     async with start_edge(fast_lane=True) as lane, start_edge(fast_lane=False) as full:
@@ -287,7 +293,7 @@ async def test_the_same_bytes_however_a_body_comes(start_edge: Any, size_bytes: 
             assert fast.startswith(b"HTTP/1.1 200 OK")
 
 
-async def test_hot_connections_stay_in_the_lane_and_others_leave_it(start_edge: Any) -> None:
+async def test_data_requests_keep_a_connection_on_the_fast_lane_and_status_moves_it_off(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("POST", "/", {"cmd": "set", "key": "a", "val": "1"})).status == 200
         assert (await edge.ask("GET", "/v1/kv/a", X_DKV_Timeout="2s")).status == 200
@@ -299,13 +305,13 @@ async def test_hot_connections_stay_in_the_lane_and_others_leave_it(start_edge: 
         assert not edge.server._lanes.open
 
 
-async def test_the_connection_of_a_client_that_has_asked_for_a_mark_is_in_the_lane(start_edge: Any) -> None:
+async def test_a_client_connection_stays_on_the_fast_lane_after_requesting_a_mark(start_edge: Any) -> None:
     async with start_edge() as edge, AsyncClient(edge.rest, timeout=GENEROUS_S) as client:
         await client.set("a", "1")
         assert len(edge.server._lanes.open) == 1
 
 
-async def test_who_reads_nothing_is_served_no_more(start_edge: Any) -> None:
+async def test_a_client_that_pipelines_requests_without_reading_replies_stops_being_served(start_edge: Any) -> None:
     """Replies wait in the transport, requests in the buffer, the rest in the sender's kernel: each with its bound."""
     store = FakeStore()
     async with start_edge(store, limits=Limits(write_timeout_s=0.2, drain_timeout_s=0.2)) as edge:

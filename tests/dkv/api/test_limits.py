@@ -23,7 +23,7 @@ from tests.dkv.api.followers import standing_clock
 from tests.dkv.api.watching import eventually
 
 
-def test_the_places_are_counted() -> None:
+def test_admission_counts_requests_and_body_bytes_and_refuses_beyond_the_limits() -> None:
     admission = Admission(
         Limits(in_flight_max=2, in_flight_body_bytes_max=100), Bulk(75, MonotonicClock(), QueueMeter())
     )
@@ -45,7 +45,7 @@ def test_the_places_are_counted() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_full_node_says_busy_and_still_tells_how_it_is(start_edge: Any) -> None:
+async def test_a_node_at_its_request_limit_answers_429_but_still_serves_metrics(start_edge: Any) -> None:
     async with start_edge(limits=Limits(in_flight_max=1)) as edge:
         edge.store.gate = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
@@ -63,7 +63,7 @@ async def test_a_full_node_says_busy_and_still_tells_how_it_is(start_edge: Any) 
 
 
 @pytest.mark.asyncio
-async def test_large_bodies_share_a_bound_and_give_it_back(start_edge: Any) -> None:
+async def test_large_bodies_share_a_byte_limit_and_release_their_share_when_done(start_edge: Any) -> None:
     async with start_edge(limits=Limits(in_flight_body_bytes_max=300_000)) as edge:
         for _ in range(3):
             assert (await edge.ask("PUT", "/v1/kv/a", "x" * 200_000)).status == 200
@@ -80,7 +80,9 @@ async def test_large_bodies_share_a_bound_and_give_it_back(start_edge: Any) -> N
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("quota_bytes", [2**20, 450 * 2**20])
-async def test_the_largest_body_fits_beside_a_flood_of_uploads(start_edge: Any, quota_bytes: int) -> None:
+async def test_a_body_of_the_maximum_size_is_admitted_during_a_flood_of_uploads(
+    start_edge: Any, quota_bytes: int
+) -> None:
     limits = Limits(in_flight_body_bytes_max=bodies_bytes_max(quota_bytes))
     async with start_edge(limits=limits, clock=standing_clock()) as edge:
         admission = edge.server._admission
@@ -98,7 +100,7 @@ async def test_the_largest_body_fits_beside_a_flood_of_uploads(start_edge: Any, 
 
 
 @pytest.mark.asyncio
-async def test_a_draining_node_finishes_what_it_has_and_refuses_the_rest(start_edge: Any) -> None:
+async def test_a_draining_node_finishes_running_requests_and_refuses_new_ones(start_edge: Any) -> None:
     async with start_edge(limits=Limits(drain_timeout_s=30.0)) as edge:
         edge.store.gate = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
@@ -120,7 +122,7 @@ async def test_a_draining_node_finishes_what_it_has_and_refuses_the_rest(start_e
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_draining_is_bounded(start_edge: Any) -> None:
+async def test_a_request_still_running_after_the_drain_timeout_is_cut_off(start_edge: Any) -> None:
     async with start_edge(limits=Limits(drain_timeout_s=0.05)) as edge:
         edge.store.gate = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
@@ -139,7 +141,7 @@ async def _outcome(asking: Any) -> str:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_connections_beyond_the_limit_are_told_so_and_places_come_back(start_edge: Any) -> None:
+async def test_connections_over_the_limit_are_refused_until_others_close(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         first = await asyncio.open_connection("127.0.0.1", edge.port)
         second = await asyncio.open_connection("127.0.0.1", edge.port)
@@ -161,7 +163,7 @@ async def test_connections_beyond_the_limit_are_told_so_and_places_come_back(sta
     ("descriptors", "places"),
     [(resource.RLIM_INFINITY, 10_000), (1 << 20, 10_000), (4096, 3840), (1024, 768), (512, 256), (60, 30), (1, 1)],
 )
-def test_clients_leave_descriptors_for_the_log_and_the_peers(
+def test_the_connection_limit_leaves_file_descriptors_for_the_log_and_peers(
     monkeypatch: pytest.MonkeyPatch, descriptors: int, places: int
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (descriptors, descriptors))
@@ -169,7 +171,7 @@ def test_clients_leave_descriptors_for_the_log_and_the_peers(
 
 
 @pytest.mark.asyncio
-async def test_few_places_are_complained_of(
+async def test_a_warning_is_logged_if_the_descriptor_limit_allows_few_connections(
     start_edge: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (4096, 4096))
@@ -181,7 +183,9 @@ async def test_few_places_are_complained_of(
 
 
 @pytest.mark.asyncio
-async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_keeps(start_edge, monkeypatch) -> None:
+async def test_a_node_at_its_connection_limit_serves_admin_requests_and_then_disconnects(
+    start_edge, monkeypatch
+) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (64, 64))
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         with ExitStack() as stack:
@@ -195,7 +199,7 @@ async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_kee
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(start_edge: Any) -> None:
+async def test_neither_a_burst_of_clients_nor_a_slow_body_blocks_health_probes(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1, body_timeout_s=3600)) as edge:
         with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
             answers = await asyncio.gather(*(edge.ask("GET", path) for path in ["/livez", "/v1/kv/k"] * 25))
@@ -207,7 +211,7 @@ async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(star
 
 
 @pytest.mark.asyncio
-async def test_no_probe_waits_for_an_election_in_the_reserve(start_edge: Any) -> None:
+async def test_readyz_ignores_wait_on_a_connection_over_the_limit(start_edge: Any) -> None:
     async def readiness(deadline: float) -> dict[str, str]:
         return results.pop(0)
 
@@ -220,7 +224,7 @@ async def test_no_probe_waits_for_an_election_in_the_reserve(start_edge: Any) ->
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(start_edge, monkeypatch) -> None:
+async def test_a_reserve_connection_is_freed_if_the_client_does_not_read_its_reply(start_edge, monkeypatch) -> None:
     def free(places: Places, is_reserved: bool) -> None:
         real_free(places, is_reserved)
         freed.set()
@@ -239,7 +243,7 @@ async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(star
 GET = b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 
-def test_connections_in_the_reserve_take_no_place() -> None:
+def test_reserve_connections_do_not_count_against_the_connection_limit() -> None:
     places = Places(2)
     assert [places.take() for _ in range(8)] == [True] * 2 + [False] * 6
     places.free(False)
@@ -249,7 +253,7 @@ def test_connections_in_the_reserve_take_no_place() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_free_place_is_used_however_many_clients_are_about_to_be_refused(start_edge: Any) -> None:
+async def test_a_free_connection_slot_is_used_even_while_many_clients_await_refusal(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         places = edge.server._lanes.places
         edge.server._lanes._every_s = 3600.0
@@ -267,7 +271,7 @@ async def test_a_free_place_is_used_however_many_clients_are_about_to_be_refused
 
 
 @pytest.mark.asyncio
-async def test_a_flood_of_refusals_waits_for_the_sweep_and_probes_do_not(start_edge: Any) -> None:
+async def test_excess_refusals_are_deferred_to_the_next_sweep_but_probes_are_served_at_once(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         lanes = edge.server._lanes
         lanes._every_s, lanes.refusals_left = 3600.0, 1
@@ -285,7 +289,7 @@ async def test_a_flood_of_refusals_waits_for_the_sweep_and_probes_do_not(start_e
 
 
 @pytest.mark.asyncio
-async def test_a_hot_request_from_beyond_the_limit_is_refused_without_aiohttp(start_edge: Any) -> None:
+async def test_a_fast_lane_request_over_the_connection_limit_is_refused_without_aiohttp(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         lanes, handed_over = edge.server._lanes, []
         by_aiohttp = [True] if lanes.hot is None else []

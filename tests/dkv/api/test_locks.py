@@ -25,7 +25,7 @@ def promised_s(answer: Any) -> Any:
     return pytest.approx(answer.body["ttl"], abs=answer.body["waited"] + 0.002)
 
 
-async def test_taken_renewed_seen_and_given_back(start_edge: Any) -> None:
+async def test_a_lock_can_be_acquired_renewed_inspected_and_released(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/v1/locks/jobs")).body == {"name": "jobs", "holder": None, "waiting": 0}
         taken = await edge.ask("PUT", path("a", ttl=10, label="host%201"))
@@ -45,7 +45,7 @@ async def test_taken_renewed_seen_and_given_back(start_edge: Any) -> None:
 RENEWAL = {"name": "jobs", "id": "a", "ttl": 30, "token": 11}
 
 
-async def test_several_are_renewed_at_once_and_those_that_are_lost_are_null(start_edge: Any) -> None:
+async def test_a_batch_renewal_renews_held_locks_and_returns_null_for_lost_ones(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         lost = [RENEWAL | wrong for wrong in ({"name": "free"}, {"id": "b"}, {"token": 10}, {"token": 0})]
@@ -58,7 +58,9 @@ async def test_several_are_renewed_at_once_and_those_that_are_lost_are_null(star
 @pytest.mark.parametrize(
     ("target", "body"), [("/v1/locks", {"renew": [RENEWAL] * 11}), ("/", [{"cmd": "set", "key": "k", "val": "v"}] * 11)]
 )
-async def test_several_commands_take_every_idempotency_key_that_one_takes(start_edge: Any, target, body) -> None:
+async def test_multi_command_requests_accept_idempotency_keys_of_up_to_128_characters(
+    start_edge: Any, target, body
+) -> None:
     async with start_edge() as edge:
         for key in ("k" * 126, "k" * 128, "k" * 127 + "x", "k" * 128):
             assert (await edge.ask("POST", target, body, Idempotency_Key=key)).status == 200
@@ -66,7 +68,7 @@ async def test_several_commands_take_every_idempotency_key_that_one_takes(start_
     assert len({command.id for write in edge.store.writes for command in write}) == 3 * 11
 
 
-async def test_one_wrong_renewal_refuses_all(start_edge: Any) -> None:
+async def test_one_invalid_renewal_makes_the_whole_batch_fail_with_400(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         wrongs = ({"name": ""}, {"name": "\0a"}, {"id": ""}, {"ttl": 0}, {"token": -1}, {"token": 2**64}, {"wait": 1})
@@ -75,7 +77,7 @@ async def test_one_wrong_renewal_refuses_all(start_edge: Any) -> None:
         assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["ttl"] == 10
 
 
-async def test_who_does_not_get_it_is_told_who_has_it(start_edge: Any) -> None:
+async def test_a_refused_lock_request_reports_the_holder_and_the_queue_position(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10, label="one"))
         refused = await edge.ask("PUT", path("b", ttl=10))
@@ -88,7 +90,7 @@ async def test_who_does_not_get_it_is_told_who_has_it(start_edge: Any) -> None:
         assert (by_deadline.status, by_deadline.body["place"]) == (409, 2)
 
 
-async def test_only_the_next_one_is_woken(start_edge: Any) -> None:
+async def test_releasing_a_lock_wakes_only_the_first_waiter(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         waiting = [await begin(edge, number, path(f"w{number}", ttl=10, wait=20)) for number in (1, 2)]
@@ -103,7 +105,7 @@ async def test_only_the_next_one_is_woken(start_edge: Any) -> None:
         assert edge.server._admission.in_flight == 0
 
 
-async def test_a_lock_that_nobody_hears_of_goes_to_the_next(start_edge: Any) -> None:
+async def test_a_lock_granted_to_a_disconnected_waiter_passes_to_the_next_waiter(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         killed = await begin(edge, 1, path("killed", ttl=10, wait=20))
@@ -116,7 +118,7 @@ async def test_a_lock_that_nobody_hears_of_goes_to_the_next(start_edge: Any) -> 
         assert (await waiting).status == 200
 
 
-async def test_a_waiter_that_is_still_there_gets_its_whole_time_and_one_that_is_not_five_seconds(
+async def test_a_connected_waiter_is_granted_its_full_ttl_and_an_absent_one_five_seconds(
     start_edge: Any,
 ) -> None:
     async with start_edge() as edge:
@@ -150,7 +152,7 @@ async def test_an_abandoned_wait_leaves_the_lock_to_a_later_request_that_is_stil
         assert (await edge.ask("PUT", path("cat", ttl=30))).status == 409
 
 
-async def test_no_request_of_a_holder_shortens_what_another_was_promised(start_edge: Any) -> None:
+async def test_a_holders_request_with_a_shorter_ttl_never_shortens_the_granted_lease(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.store.write([Command(Op.SET, features.KEY, str(features.LATEST))], deadline=0)
         await edge.ask("PUT", path("a", ttl=10))
@@ -162,7 +164,7 @@ async def test_no_request_of_a_holder_shortens_what_another_was_promised(start_e
 
 
 @pytest.mark.parametrize("more", [{}, {"token": 11}], ids=["asked for", "renewed"])
-async def test_a_pause_between_the_entry_and_the_answer_is_not_promised(start_edge: Any, more: Any) -> None:
+async def test_a_delay_before_the_reply_is_deducted_from_the_reported_lock_ttl(start_edge: Any, more: Any) -> None:
     clock = MonotonicClock()
     clock.now = lambda: 100.0
     async with start_edge(clock=clock) as edge:
@@ -207,7 +209,7 @@ async def test_an_admin_revokes_a_lock(start_edge: Any) -> None:
         assert (await waiting).body["token"] > token
 
 
-async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any) -> None:
+async def test_lock_waiters_are_told_to_retry_when_the_leader_is_deposed_or_stops(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
         waiting = await begin(edge, 1, path("b", ttl=10, wait=20))
@@ -224,7 +226,9 @@ async def test_a_deposed_leader_and_one_that_stops_send_them_on(start_edge: Any)
 
 
 @pytest.mark.plain
-async def test_waiting_has_a_limit_of_its_own(start_edge: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lock_waiters_have_their_own_limit_and_excess_waiters_get_429(
+    start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(routes, "WAITERS_MAX", 1)
     async with start_edge(limits=Limits(in_flight_max=2, drain_timeout_s=0.2)) as edge:
         await edge.ask("PUT", path("a", ttl=10))
@@ -236,7 +240,7 @@ async def test_waiting_has_a_limit_of_its_own(start_edge: Any, monkeypatch: pyte
         assert (await waiting).status == 200
 
 
-async def test_a_late_copy_is_answered_by_what_is_so(start_edge: Any) -> None:
+async def test_a_late_duplicate_lock_request_does_not_reacquire_a_released_lock(start_edge: Any) -> None:
     async with start_edge() as edge:
         first = await edge.ask("PUT", path("a", ttl=10), Idempotency_Key="i1")
         again = await edge.ask("PUT", path("a", ttl=10), Idempotency_Key="i1")
@@ -248,7 +252,7 @@ async def test_a_late_copy_is_answered_by_what_is_so(start_edge: Any) -> None:
 
 
 @pytest.mark.parametrize(("passed_s", "left_s"), [(0, 60), (45, 15), (61, 0)])
-async def test_a_repeated_request_does_not_wait_beyond_its_place(
+async def test_a_retried_lock_request_waits_only_until_its_queue_entry_expires(
     start_edge: Any, monkeypatch: pytest.MonkeyPatch, passed_s: int, left_s: int
 ) -> None:
     async def sleep(request: LongRequest, until: float) -> None:
@@ -285,7 +289,9 @@ async def test_a_repeated_request_does_not_wait_beyond_its_place(
         ("POST", "/v1/locks/jobs", 405, "DELETE, GET, HEAD, PUT"),
     ],
 )
-async def test_what_is_refused(start_edge: Any, method: str, target: str, status: int, says: str) -> None:
+async def test_an_invalid_lock_request_is_refused_with_a_reason_and_writes_nothing(
+    start_edge: Any, method: str, target: str, status: int, says: str
+) -> None:
     async with start_edge() as edge:
         answer = await edge.ask(method, target)
     assert (answer.status, answer.body["outcome"]) == (status, "not_applied")

@@ -33,7 +33,7 @@ async def give(store, id):
     await store.write([locks.lock("jobs", id, 40_000)], deadline=0)
 
 
-async def test_many_are_woken_in_slices(start_edge):
+async def test_draining_ends_waiting_requests_in_slices_across_event_loop_passes(start_edge):
     async with start_edge() as edge:
         long_requests = edge.server._long_requests
         room = long_requests.room("wait", 10 * SLICE)
@@ -51,7 +51,7 @@ async def test_many_are_woken_in_slices(start_edge):
         assert {each.code for each in await waits} == {"SHUTTING_DOWN"}
 
 
-async def test_a_stopping_follower_answers_its_waiter_which_keeps_its_place(start_edge):
+async def test_a_stopping_follower_answers_a_lock_waiter_and_the_waiter_stays_queued(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         await give(leader, "ann")
         waiting = asyncio.create_task(follower.ask("PUT", WAIT))
@@ -62,7 +62,7 @@ async def test_a_stopping_follower_answers_its_waiter_which_keeps_its_place(star
         assert [each.id for each in leader.locks().get("jobs").waiting] == ["bob"]
 
 
-async def test_a_waiter_that_hangs_up_frees_its_room_at_once_and_keeps_its_place(start_edge):
+async def test_a_lock_waiter_that_disconnects_ends_its_request_but_stays_in_the_queue(start_edge):
     async with start_edge() as edge:
         await give(edge.store, "ann")
         (await begin(edge, 1, WAIT)).cancel()
@@ -73,7 +73,9 @@ async def test_a_waiter_that_hangs_up_frees_its_room_at_once_and_keeps_its_place
 
 
 @pytest.mark.parametrize("is_free", [True, False])
-async def test_the_leader_decides_about_a_forwarded_waiter_that_hangs_up_at_once(start_edge, is_free, monkeypatch):
+async def test_a_forwarded_lock_request_that_half_closes_at_once_gets_the_leaders_decision(
+    start_edge, is_free, monkeypatch
+):
     monkeypatch.setattr("dkv.api.forwarding.forwarder.LAST_REPLY_S", 3600)
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         if not is_free:
@@ -87,7 +89,7 @@ async def test_the_leader_decides_about_a_forwarded_waiter_that_hangs_up_at_once
         await until(lambda: holder(leader) == ("bob" if is_free else None))
 
 
-async def test_a_grant_passes_on_if_its_waiter_leaves_during_the_claim(start_edge):
+async def test_a_granted_lock_is_released_if_the_waiter_disconnects_while_claiming_it(start_edge):
     async with start_edge() as edge:
         await give(edge.store, "ann")
         waiting = await begin(edge, 1, WAIT)
@@ -100,7 +102,7 @@ async def test_a_grant_passes_on_if_its_waiter_leaves_during_the_claim(start_edg
         await until(lambda: holder(edge.store) is None)
 
 
-async def test_a_holder_that_asks_again_and_leaves_keeps_its_lock_when_the_follower_comes_to_lead(start_edge):
+async def test_a_holder_that_asks_again_and_half_closes_keeps_the_lock_after_a_leader_change(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         await give(leader, "bob")
         own, asked, leader.gate = follower.store, len(leader.deadlines), asyncio.Event()
@@ -118,7 +120,7 @@ async def test_a_holder_that_asks_again_and_leaves_keeps_its_lock_when_the_follo
         assert holder(own) == "bob"
 
 
-async def test_a_waiter_outlives_its_mark_and_a_delayed_copy_takes_nothing(start_edge):
+async def test_a_lock_request_survives_mark_expiry_and_a_delayed_duplicate_acquires_nothing(start_edge):
     async def delayed(commands, *, deadline):
         del leader.write
         copies.append(commands)
@@ -134,7 +136,7 @@ async def test_a_waiter_outlives_its_mark_and_a_delayed_copy_takes_nothing(start
 
 
 @pytest.mark.slow
-async def test_a_waiter_behind_a_silent_leader_has_less_than_a_further_second(start_edge):
+async def test_a_lock_wait_at_an_unresponsive_leader_times_out_within_a_second_after_the_wait(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         leader.gate = asyncio.Event()
         waiting = asyncio.create_task(follower.ask("PUT", path("bob", ttl=40, wait="100ms", forward=1)))

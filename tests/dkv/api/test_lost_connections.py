@@ -32,7 +32,7 @@ async def test_reading_the_body_of_a_lost_connection_raises_a_reset(cause):
 
 
 @pytest.mark.asyncio
-async def test_a_connect_without_a_target_is_refused(start_edge):
+async def test_an_http_connect_request_without_a_target_is_refused(start_edge):
     async with start_edge() as edge:
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
         writer.write(b"CONNECT \r\nHost: localhost\r\n\r\n")

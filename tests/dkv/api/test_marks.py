@@ -40,7 +40,9 @@ async def overflow(edge):
         ("POST", "/v1/unlock/l", None),
     ],
 )
-async def test_an_expired_mark_ends_as_unknown_and_the_refusal_s_own_passes(start_edge, method, target, body):
+async def test_an_expired_mark_is_refused_as_unknown_and_the_mark_in_the_refusal_is_accepted(
+    start_edge, method, target, body
+):
     async with start_edge(await marking()) as edge:
         mark = await overflow(edge)
         before = edge.store.machine.digest()
@@ -77,7 +79,9 @@ async def test_a_forwarded_write_keeps_its_mark(start_edge):
         (5, "100", "a", "NO_LEADER", "not_applied"),
     ],
 )
-async def test_marks_that_no_reply_of_this_node_had(start_edge, level, mark, id, code, outcome):
+async def test_a_write_with_a_mark_that_the_node_never_issued_is_validated_before_applying(
+    start_edge, level, mark, id, code, outcome
+):
     async with start_edge(await marking(level)) as edge:
         reply = await edge.ask("POST", "/", {**SET, "id": id}, X_DKV_Mark=mark)
         assert (reply.body.get("code"), reply.body.get("outcome")) == (code, outcome)
@@ -85,7 +89,9 @@ async def test_marks_that_no_reply_of_this_node_had(start_edge, level, mark, id,
 
 
 @pytest.mark.parametrize(("level", "is_packed"), [(5, False), (6, True)])
-async def test_a_batch_is_packed_without_a_mark_too_once_all_nodes_read_runs(start_edge, monkeypatch, level, is_packed):
+async def test_ids_of_an_unmarked_batch_are_packed_into_a_run_once_all_nodes_support_runs(
+    start_edge, monkeypatch, level, is_packed
+):
     monkeypatch.setattr(idempotency, "IDS_MAX", 100)
     async with start_edge(await marking(level)) as edge:
         batch = [{**SET, "key": f"k{place}"} for place in range(8)]

@@ -93,7 +93,7 @@ def references(value: Any) -> Iterator[str]:
             yield from references(each)
 
 
-async def test_the_document_is_openapi(start_edge: Any) -> None:
+async def test_openapi_json_is_a_valid_openapi_3_1_document(start_edge: Any) -> None:
     async with start_edge() as edge:
         raw = await read(edge)
     document = msgspec.convert(raw, Document)
@@ -119,7 +119,7 @@ async def test_the_document_is_openapi(start_edge: Any) -> None:
             )
 
 
-async def test_every_route_is_described(start_edge: Any) -> None:
+async def test_every_served_route_has_an_openapi_description(start_edge: Any) -> None:
     async with start_edge() as edge:
         paths = (await read(edge))["paths"]
     served = {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
@@ -127,14 +127,14 @@ async def test_every_route_is_described(start_edge: Any) -> None:
 
 
 @pytest.mark.parametrize("place", OPERATIONS)
-async def test_examples_are_what_the_handlers_read_and_write(place: str) -> None:
+async def test_openapi_examples_match_the_request_and_response_types_of_the_handlers(place: str) -> None:
     about = OPERATIONS[place]
     for kind, examples in ((about.body, about.sent), (about.answer, about.answered)):
         for example in examples.values() if kind is not None else ():
             msgspec.convert(example, kind, strict=True)
 
 
-async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> None:
+async def test_documented_query_parameters_match_those_that_the_routes_accept(start_edge: Any) -> None:
     checked = 0
     async with start_edge() as edge:
         for place, about in OPERATIONS.items():
@@ -166,7 +166,9 @@ async def outcome(start_edge: Any, place: str, query: dict[str, Any]) -> tuple[A
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ASKED)
-async def test_a_default_means_the_same_as_nothing_and_what_is_required_is_marked(start_edge: Any, place: str) -> None:
+async def test_documented_defaults_equal_omission_and_required_parameters_are_enforced(
+    start_edge: Any, place: str
+) -> None:
     method, path = place.split()
     async with start_edge() as edge:
         own = [each for each in (await read(edge))["paths"][path][method.lower()]["parameters"] if "in" in each]
@@ -184,7 +186,7 @@ async def test_a_default_means_the_same_as_nothing_and_what_is_required_is_marke
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="needs Chromium or Chrome")
 @pytest.mark.parametrize("dark", [False, True], ids=["light", "dark"])
-async def test_the_page_tries_requests(start_edge: Any, dark: bool) -> None:
+async def test_the_docs_page_can_send_a_request_from_a_browser(start_edge: Any, dark: bool) -> None:
     command = program()
     assert command is not None
     async with start_edge() as edge, browser(command) as page:
@@ -202,7 +204,7 @@ async def test_the_page_tries_requests(start_edge: Any, dark: bool) -> None:
         assert page.complaints == []
 
 
-async def test_the_headers_for_conditions_and_redirects_are_declared(start_edge: Any) -> None:
+async def test_openapi_declares_the_etag_location_and_retry_after_headers(start_edge: Any) -> None:
     async with start_edge() as edge:
         answers = (await read(edge))["paths"]["/v1/kv/{key}"]["put"]["responses"]
     for status, header in {"200": "ETag", "307": "Location", "503": "Retry-After"}.items():

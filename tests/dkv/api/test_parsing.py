@@ -60,13 +60,13 @@ def test_any_query_is_parsed_or_refused(raw: str) -> None:
     ("text", "seconds"),
     [("2", 2.0), ("0.5", 0.5), ("500ms", 0.5), ("2s", 2.0), ("1m", 60.0), ("1h", 3600.0), ("10us", 1e-5), ("0", 0.0)],
 )
-def test_durations(text: str, seconds: float) -> None:
+def test_duration_strings_are_parsed_to_seconds(text: str, seconds: float) -> None:
     assert parameters.parse_duration("x", text) == pytest.approx(seconds)
     assert parameters.parse_duration("x", "2d1m30s") == 172_890
 
 
 @pytest.mark.parametrize("text", ["", "s", "-1", "1e3", "1 s", "1w", "inf", "nan", "1.", ".5", "١", "1s ", "9" * 13])
-def test_what_is_no_duration(text: str) -> None:
+def test_an_invalid_duration_raises_bad_request(text: str) -> None:
     with pytest.raises(BadRequest):
         parameters.parse_duration("x", text)
 
@@ -75,7 +75,7 @@ def test_what_is_no_duration(text: str) -> None:
     ("text", "ok"),
     [("0", True), ("9007199254740992", True), ("9007199254740993", False), ("-1", False), ("", False), ("1e3", False)],
 )
-def test_integers_are_revisions_that_a_log_can_have(text: str, ok: bool) -> None:
+def test_integer_parameters_are_accepted_only_in_the_range_of_log_revisions(text: str, ok: bool) -> None:
     if ok:
         assert parameters.parse_integer("x", text) == int(text)
     else:
@@ -83,7 +83,7 @@ def test_integers_are_revisions_that_a_log_can_have(text: str, ok: bool) -> None
             parameters.parse_integer("x", text)
 
 
-def test_a_doubled_name_is_found_wherever_it_is_and_a_value_that_looks_like_one_is_not() -> None:
+def test_duplicate_json_fields_are_refused_but_field_names_inside_values_are_allowed() -> None:
     look_alike: Any = {"cmd": "set", "key": 'x"val', "val": '"val" "val" \\"key\\"'}
     parsed = plans.parse_commands(json.dumps(look_alike).encode())
     assert isinstance(parsed, plans.CommandBody)
@@ -123,12 +123,12 @@ def test_any_field_is_refused_if_it_is_given_twice(parse, template, field):
             parse(body(f"{field},{again}"))
 
 
-def test_a_null_does_not_cancel_a_condition():
+def test_a_second_cas_field_set_to_null_is_refused_as_a_duplicate():
     with pytest.raises(BadRequest, match="'cas' is given twice"):
         plans.parse_commands(b'{"cmd":"set","key":"a","val":"1","cas":0,"cas":null}')
 
 
-def test_the_other_fields_of_a_deletion_are_ignored_or_refused():
+def test_unknown_fields_in_a_delete_body_are_ignored_unless_nested_too_deeply():
     assert plans.parse_delete(b'{"cas":7,"other":%b}' % (b"9" * 5000)) == 7
     with pytest.raises(BadRequest, match="nested"):
         plans.parse_delete(b'{"cas":7,"other":%b}' % (b"[" * 500_000 + b"]" * 500_000))

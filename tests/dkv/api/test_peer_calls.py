@@ -46,7 +46,7 @@ async def call(egress: Egress, rest: str, patience_s: float = 30.0) -> Any:
 
 
 @pytest.mark.asyncio
-async def test_a_loopback_address_of_its_own_is_the_source() -> None:
+async def test_peer_calls_use_the_configured_loopback_address_as_their_source() -> None:
     seen: list[str | None] = []
     async with peer(seen) as rest:
         assert await call(Egress(), rest) == {"done": True}
@@ -55,7 +55,7 @@ async def test_a_loopback_address_of_its_own_is_the_source() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_way_that_is_cut_is_waited_for_within_the_deadline() -> None:
+async def test_a_peer_call_waits_for_a_cut_link_to_heal_until_its_deadline() -> None:
     seen: list[str | None] = []
     way = asyncio.Event()
 
@@ -73,7 +73,7 @@ async def test_a_way_that_is_cut_is_waited_for_within_the_deadline() -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_answer_is_held_by_a_cut_that_came_meanwhile() -> None:
+async def test_a_peer_call_times_out_if_the_link_is_cut_before_the_reply_arrives() -> None:
     seen: list[str | None] = []
 
     async def passage(rest: str, size_bytes: int, is_reply: bool) -> None:

@@ -71,7 +71,7 @@ async def moving(store, replies, count, rng=None, refused=lambda: None):
     await until(step)
 
 
-async def test_sets_and_the_gets_between_them_share_a_log_and_another_group_waits(start_edge):
+async def test_pipelined_sets_and_gets_share_one_log_and_those_for_another_group_wait(start_edge):
     store = Groups()
     first, second = store.groups.values()
     requests = [put("a", 1), get("a"), put("a", 2), get("a", "?level=none"), put("b", 3), get("b")]
@@ -83,7 +83,7 @@ async def test_sets_and_the_gets_between_them_share_a_log_and_another_group_wait
         assert replies[3].headers["x-dkv-effective-level"] == "none"
 
 
-async def test_gets_share_a_round_and_a_set_behind_them_waits_for_it(start_edge):
+async def test_pipelined_gets_share_one_read_round_and_a_following_set_waits_for_it(start_edge):
     store = Groups()
     group = store.groups["a"]
     async with start_edge(store) as edge, sent(edge, get("a"), get("a"), get("a"), put("a", 1)) as replies:
@@ -97,7 +97,7 @@ async def test_gets_share_a_round_and_a_set_behind_them_waits_for_it(start_edge)
     ("refusals", "wanted"),
     [("-xx", ["1", "2", "3"]), ("x-x", ["SLOT_MOVED", "2", "3"]), ("xx-", ["SLOT_MOVED", "SLOT_MOVED", "3"])],
 )
-async def test_a_refused_set_is_served_again_unless_it_was_overtaken(start_edge, refusals, wanted):
+async def test_a_refused_pipelined_set_is_retried_unless_a_later_set_was_applied(start_edge, refusals, wanted):
     store, signs = Groups(), iter(refusals)
     async with start_edge(store) as edge, sent(edge, put("a", 1), put("a", 2), put("a", 3)) as replies:
         await until(lambda: len(store.groups["a"].log) == 3)
@@ -108,7 +108,7 @@ async def test_a_refused_set_is_served_again_unless_it_was_overtaken(start_edge,
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_whatever_is_refused_the_effect_is_that_of_one_after_the_other(start_edge, seed):
+async def test_pipelined_requests_take_effect_in_order_despite_random_refusals(start_edge, seed):
     rng, store = random.Random(seed), Groups()
     keys = rng.choices(("a1", "a2", "b", "c"), (10, 10, 3, 1), k=150)
     steps = [(key, str(number) if rng.random() < 0.5 else None) for number, key in enumerate(keys)]
@@ -130,7 +130,7 @@ async def test_whatever_is_refused_the_effect_is_that_of_one_after_the_other(sta
     assert len(acknowledged) > 40
 
 
-async def test_requests_in_flight_have_a_limit_for_a_connection_and_one_in_all(start_edge):
+async def test_pipelined_requests_in_flight_are_limited_per_connection_and_in_total(start_edge):
     store, many = Groups(), [put("a", number) for number in range(1100)]
     log = store.groups["a"].log
     async with start_edge(store, limits=Limits(in_flight_max=3, pipelined_max=1030)) as edge:
@@ -145,7 +145,7 @@ async def test_requests_in_flight_have_a_limit_for_a_connection_and_one_in_all(s
         assert {reply.status for reply in first + second} == {200}
 
 
-async def test_who_sends_gets_of_large_values_and_never_reads_costs_bounded_memory(start_edge):
+async def test_pipelined_gets_of_large_values_use_bounded_memory_if_the_client_never_reads(start_edge):
     store = Groups()
     group = store.groups["a"]
     async with start_edge(store) as edge:
@@ -161,7 +161,7 @@ async def test_who_sends_gets_of_large_values_and_never_reads_costs_bounded_memo
         writer.transport.abort()
 
 
-async def test_a_get_of_a_large_value_does_not_go_into_the_log(start_edge):
+async def test_a_pipelined_get_of_a_large_value_does_not_go_into_the_log(start_edge):
     store = Groups()
     async with start_edge(store) as edge:
         for value, requests in (("x" * 3000, [put("a", "x" * 3000), get("a")]), ("1", [put("a2", 1), get("a")])):
@@ -171,7 +171,7 @@ async def test_a_get_of_a_large_value_does_not_go_into_the_log(start_edge):
     assert [commands[0].op for commands in store.writes] == [Op.SET, Op.SET]
 
 
-async def test_a_node_that_stops_answers_what_it_has_begun_before_it_closes(start_edge):
+async def test_a_draining_node_answers_started_pipelined_requests_before_closing(start_edge):
     store = Groups()
     async with start_edge(store) as edge, sent(edge, put("a", 1), put("a", 2), put("b", 3)) as replies:
         await until(lambda: len(store.groups["a"].log) == 2)
@@ -181,7 +181,7 @@ async def test_a_node_that_stops_answers_what_it_has_begun_before_it_closes(star
         assert len(store.writes) == 2
 
 
-async def test_pipelining_is_announced_to_who_asks_and_a_shared_connection_never_waits_elsewhere(start_edge):
+async def test_pipelining_is_announced_on_request_and_shared_connections_refuse_other_groups(start_edge):
     store, shared = Groups(), "Keep-Alive: pipeline, group=1"
     requests = [put("a", 1, shared), put("b", 2, shared), put("c", 3, shared), put("c", 4, "Keep-Alive: pipeline")]
     async with start_edge(store) as edge:

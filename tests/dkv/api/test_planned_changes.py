@@ -21,7 +21,9 @@ class RefusingOnce(FakeStore):
 
 
 @pytest.mark.parametrize(("headers", "status"), [({}, 200), ({"X_DKV_Mark": "0"}, 503)])
-async def test_only_a_caller_that_repeats_by_itself_is_refused(start_edge, headers, status):
+async def test_a_write_during_a_leader_handover_is_refused_only_if_the_caller_retries_itself(
+    start_edge, headers, status
+):
     async with start_edge(RefusingOnce(fail=NoLeader("Handing over.")), clock=standing_clock()) as edge:
         assert (await edge.ask("PUT", "/v1/kv/k", "v", If_None_Match="*", **headers)).status == status
 
@@ -42,7 +44,7 @@ async def test_a_write_is_forwarded_again_only_if_it_had_no_effect(start_edge, e
         assert (answer.status, len(leader.store.writes)) == (200 if writes else 503, writes)
 
 
-async def test_a_leaving_node_serves_unready_and_is_ready_again_if_it_must_stay(start_edge):
+async def test_a_leaving_node_serves_while_unready_and_is_ready_again_if_the_leave_is_refused(start_edge):
     async def leave(deadline):
         await refuse.wait()
         raise MembershipRefused("No.")
@@ -58,7 +60,7 @@ async def test_a_leaving_node_serves_unready_and_is_ready_again_if_it_must_stay(
         assert ((await leaving).status, (await edge.ask("GET", "/readyz")).status) == (409, 200)
 
 
-async def test_a_slow_node_is_unready_only_for_who_asks(start_edge):
+async def test_a_slow_node_fails_readyz_only_with_the_slow_parameter(start_edge):
     statuses = {"": 200, "slow=0": 200, "from=slowlb": 200, "slow": 503, "verbose&slow=true": 503}
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/readyz?slow")).status == 200
@@ -66,7 +68,7 @@ async def test_a_slow_node_is_unready_only_for_who_asks(start_edge):
         assert {query: (await edge.ask("GET", f"/readyz?{query}")).status for query in statuses} == statuses
 
 
-async def test_a_cut_link_to_a_leader_fails_only_the_check_of_groups(start_edge):
+async def test_a_cut_link_to_a_group_leader_fails_readyz_only_with_the_groups_parameter(start_edge):
     statuses = {"": 200, "groups=0": 200, "groups": 503, "wait=60&groups": 503}
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/readyz?groups")).status == 200

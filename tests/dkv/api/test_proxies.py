@@ -39,7 +39,7 @@ def test_the_client_is_the_last_address_that_a_trusted_proxy_wrote(peer, header,
 
 
 @pytest.mark.parametrize(("peer", "client"), [(NODE, CLIENT), ("192.0.2.2", "")])
-def test_only_a_node_is_believed_to_have_forwarded_a_request(peer, client):
+def test_the_client_address_of_a_forwarded_request_is_trusted_only_from_a_node(peer, client):
     assert PROXIES.client_behind(peer, CLIENT, is_forwarded=True) == client
 
 

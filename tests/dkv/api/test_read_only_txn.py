@@ -25,7 +25,7 @@ COMPARISONS = [
 ]
 
 
-async def test_the_reply_is_the_same_as_from_the_log_and_nothing_is_appended(start_edge, inside):
+async def test_a_read_only_txn_appends_nothing_and_gets_the_same_reply_as_through_the_log(start_edge, inside):
     async with start_edge(await at_latest_level(inside)) as edge:
         for value in "12":
             await edge.ask("PUT", "/v1/kv/a", value)
@@ -60,7 +60,9 @@ async def test_a_retry_with_an_id_gets_the_original_response(start_edge, inside)
     ],
     ids=["a write in the branch that does not run", "large values"],
 )
-async def test_other_transactions_go_through_the_log(start_edge, inside, monkeypatch, body):
+async def test_transactions_that_do_not_qualify_for_the_read_path_go_through_the_log(
+    start_edge, inside, monkeypatch, body
+):
     monkeypatch.setattr(txn, "READ_BYTES_MAX", 1000)
     async with start_edge(await at_latest_level(inside)) as edge:
         await edge.ask("PUT", "/v1/kv/large", "x" * 1000)

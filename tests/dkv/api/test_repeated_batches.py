@@ -11,7 +11,7 @@ from tests.dkv.api.raw_requests import command
 pytestmark = pytest.mark.asyncio
 
 
-async def test_a_value_that_the_batch_has_replaced_is_an_error_and_no_missing_key(start_edge):
+async def test_a_retried_batch_reports_answer_lost_for_a_value_that_it_has_deleted(start_edge):
     batch = [command("get", "job"), command("delete", "job"), command("get", "job"), command("get", "other")]
     async with start_edge(await marking(features.LATEST)) as edge:
         await edge.ask("POST", "/", [command("set", "job", "invoice"), command("set", "other", "same")])
@@ -25,7 +25,7 @@ async def test_a_value_that_the_batch_has_replaced_is_an_error_and_no_missing_ke
     assert others == first.body[1:]
 
 
-async def test_another_batch_that_shares_a_write_reads_afresh(start_edge):
+async def test_a_different_batch_that_reuses_one_write_id_reads_current_values(start_edge):
     shared = command("set", "once", "1", id="once")
     async with start_edge(await marking(features.LATEST)) as edge:
         for value in "ab":
@@ -33,7 +33,7 @@ async def test_another_batch_that_shares_a_write_reads_afresh(start_edge):
             assert answer.body[2]["val"] == value
 
 
-async def test_random_batches_never_get_another_answer(start_edge):
+async def test_a_retried_random_batch_returns_the_original_replies_or_answer_lost(start_edge):
     rng, asked, lost = random.Random(1), [], 0
     async with start_edge(await marking(features.LATEST)) as edge:
         for number in range(60):

@@ -41,7 +41,7 @@ def request(*headers, stamp=None, is_write=True, forward=None, has_token=False):
         (FORWARDS, request(FORWARDED_BY, forward=True), False),
     ],
 )
-def test_which_requests_are_forwarded(forwarding, exchange, is_forwardable):
+def test_is_forwardable_gives_the_expected_result_for_each_kind_of_request(forwarding, exchange, is_forwardable):
     assert forwarding.is_forwardable(exchange) is is_forwardable
 
 
@@ -58,7 +58,7 @@ def test_which_requests_are_forwarded(forwarding, exchange, is_forwardable):
         (request(CLUSTER, is_write=False), NoLeader(""), False),
     ],
 )
-def test_a_caller_that_repeats_by_itself_gets_a_quick_refusal(exchange, error, is_considered):
+def test_the_node_does_not_retry_for_a_caller_that_retries_by_itself(exchange, error, is_considered):
     assert may_repeat(exchange, error) is is_considered
 
 
@@ -74,7 +74,9 @@ def test_a_caller_that_repeats_by_itself_gets_a_quick_refusal(exchange, error, i
         (STAMP, LeadershipLost(""), 4.99, True, False),
     ],
 )
-def test_a_write_in_doubt_is_sent_again_only_under_its_stamp(stamp, error, age_s, expects_leader, is_repeated):
+def test_a_write_with_an_unknown_outcome_is_retried_only_with_its_original_stamp(
+    stamp, error, age_s, expects_leader, is_repeated
+):
     repeats = Repeats(FORWARDS, lambda floor: 9)
     times = {"age_s": age_s, "left_s": 5 - age_s}
     attempt = repeats.next_attempt(request(stamp=stamp), error, **times, expects_leader=expects_leader)
@@ -90,7 +92,7 @@ def test_the_wait_for_a_leader_counts_from_the_first_failure():
         assert (attempt is not None) is is_retried
 
 
-def test_a_mark_is_renewed_only_while_nothing_is_in_doubt():
+def test_a_mark_is_renewed_only_while_no_attempt_has_an_unknown_outcome():
     repeats, exchange = Repeats(FORWARDS, lambda floor: 9), request(stamp=STAMP)
 
     def after(error, left_s=1.0):
@@ -114,7 +116,7 @@ ENDS = {"refused": NoLeader(""), "old mark": MarkExpired(""), "unknown": Leaders
 
 
 @pytest.mark.parametrize("age_s", [0.0, 1.0, 4.0])
-def test_doubt_lasts_through_any_sequence_of_attempts(age_s):
+def test_a_write_that_may_have_run_keeps_its_stamp_through_any_sequence_of_retries(age_s):
     for ends in itertools.product(ENDS, repeat=4):
         repeats = Repeats(FORWARDS, lambda floor: 9)
         stamp = STAMP

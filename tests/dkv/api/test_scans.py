@@ -46,7 +46,7 @@ async def test_keys_come_in_order_with_values_and_revisions(start_edge: Any) -> 
     assert everything.headers["X-DKV-Index"] == "11"
 
 
-async def test_keys_alone_and_the_time_that_a_key_has_left(start_edge: Any) -> None:
+async def test_scan_items_include_the_ttl_and_omit_values_with_the_keys_parameter(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a?ttl=2.5s", "x")
         keys = await edge.ask("GET", "/v1/kv?keys")
@@ -55,14 +55,14 @@ async def test_keys_alone_and_the_time_that_a_key_has_left(start_edge: Any) -> N
     assert whole.body["items"] == [{"key": "a", "val": "x", "revision": 11, "ttl": 2.5}]
 
 
-async def test_bytes_are_marked(start_edge: Any) -> None:
+async def test_a_scan_returns_binary_values_as_base64_labelled_as_bytes(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a?raw", b"\xff\x00")
         found = await edge.ask("GET", "/v1/kv")
     assert found.body["items"] == [{"key": "a", "val": "/wA=", "revision": 11, "encoding": "base64", "type": "bytes"}]
 
 
-async def test_a_token_goes_on_where_the_page_ended_and_knows_the_prefix(start_edge: Any) -> None:
+async def test_a_page_token_resumes_the_scan_and_carries_its_prefix(start_edge: Any) -> None:
     async with start_edge() as edge:
         await fill(edge, *(f"k{number}" for number in range(7)), "l")
         found = await pages(edge, "/v1/kv?prefix=k&limit=3")
@@ -76,7 +76,7 @@ async def test_a_token_goes_on_where_the_page_ended_and_knows_the_prefix(start_e
     assert len({page["token"] for page in found}) == 1, "a watch must begin where the first page was read"
 
 
-async def test_pages_of_one_state(start_edge: Any) -> None:
+async def test_a_snapshot_scan_pages_through_one_state_and_gets_410_once_that_state_is_gone(start_edge: Any) -> None:
     async with start_edge() as edge:
         await fill(edge, "a", "b", "c", "d")
         first = (await edge.ask("GET", "/v1/kv?limit=2&snapshot")).body
@@ -108,14 +108,14 @@ async def test_pages_of_one_state(start_edge: Any) -> None:
         ("prefix=%FF", "not UTF-8"),
     ],
 )
-async def test_what_makes_no_sense_is_refused(start_edge: Any, query: str, says: str) -> None:
+async def test_an_invalid_scan_query_gets_400_with_a_reason(start_edge: Any, query: str, says: str) -> None:
     async with start_edge() as edge:
         answer = await edge.ask("GET", f"/v1/kv?{query}")
     assert (answer.status, answer.body["code"]) == (400, "BAD_REQUEST")
     assert says in answer.body["error"]
 
 
-async def test_tokens_that_mean_something_else(start_edge: Any) -> None:
+async def test_a_scan_refuses_a_watch_token_or_a_token_from_a_different_scan(start_edge: Any) -> None:
     async with start_edge() as edge:
         await fill(edge, "a", "b", "c")
         page = (await edge.ask("GET", "/v1/kv?limit=1")).body
@@ -128,13 +128,13 @@ async def test_tokens_that_mean_something_else(start_edge: Any) -> None:
         assert (answer.status, says in answer.body["error"]) == (400, True), answer.body
 
 
-async def test_levels_and_what_goes_with_them(start_edge: Any) -> None:
+async def test_a_scan_passes_level_freshness_and_min_index_to_the_store(start_edge: Any) -> None:
     async with start_edge() as edge:
         assert (await edge.ask("GET", "/v1/kv?level=none&freshness=500ms", X_DKV_Min_Index="7")).status == 200
         assert edge.store.reads == [{"level": Level.NONE, "min_index": 7, "freshness_s": 0.5}]
 
 
-async def test_a_follower_sends_whoever_wants_the_leaders_state_to_the_leader(start_edge: Any) -> None:
+async def test_a_follower_redirects_a_weak_scan_to_the_leader(start_edge: Any) -> None:
     async with start_edge() as edge:
         edge.store.leader = LeaderHint("n2", "127.0.0.1:2")
         edge.store.fail = NotLeader("not me", leader=edge.store.leader)
@@ -142,7 +142,7 @@ async def test_a_follower_sends_whoever_wants_the_leaders_state_to_the_leader(st
     assert (answer.status, answer.headers["Location"]) == (307, "http://127.0.0.1:2/v1/kv?prefix=a&level=weak")
 
 
-async def test_any_node_gets_the_next_page_from_the_one_that_holds_the_state(start_edge: Any) -> None:
+async def test_a_snapshot_page_request_is_forwarded_to_the_node_that_holds_the_snapshot(start_edge: Any) -> None:
     async with start_edge() as holder, start_edge(FakeStore(name="n2")) as other:
         await fill(holder, "a", "b")
         target = f"/v1/kv?token={(await holder.ask('GET', '/v1/kv?limit=1&snapshot')).body['next']}"
@@ -154,7 +154,7 @@ async def test_any_node_gets_the_next_page_from_the_one_that_holds_the_state(sta
         assert [item["key"] for item in (await other.ask("GET", target)).body["items"]] == ["b"]
 
 
-async def test_scans_that_end_early_make_room_for_others(start_edge: Any) -> None:
+async def test_snapshot_scans_that_end_early_release_their_snapshots(start_edge: Any) -> None:
     def peek(rest: str) -> None:
         with Client(rest) as client:
             kept = client.keys(snapshot=True, page_size=1)

@@ -85,7 +85,7 @@ GARBAGE: list[bytes] = [
 
 
 @pytest.mark.parametrize("data", GARBAGE, ids=range(len(GARBAGE)))
-async def test_what_is_no_http_gets_a_400_and_the_door(start_edge: Any, data: bytes) -> None:
+async def test_data_that_is_not_http_gets_400_and_the_connection_is_closed(start_edge: Any, data: bytes) -> None:
     async with start_edge() as edge:
         async with raw(edge) as connection:
             await connection.say(data)
@@ -98,7 +98,7 @@ async def test_what_is_no_http_gets_a_400_and_the_door(start_edge: Any, data: by
         assert (await edge.ask("GET", "/livez")).status == 200
 
 
-async def test_hosts(start_edge: Any) -> None:
+async def test_a_valid_host_header_is_required_in_http_1_1_but_not_in_http_1_0(start_edge: Any) -> None:
     """HTTP/1.1 names one; HTTP/1.0 need not."""
     async with start_edge() as edge, raw(edge) as connection:
         for lines, expected in ((b"Host: x y\r\n", 400), (b"Host:\r\n", 404), (b"Host: [::1]:80\r\n", 404)):
@@ -146,7 +146,7 @@ async def test_a_chunked_command_is_served(start_edge: Any) -> None:
         assert len(edge.store.writes) == 2
 
 
-async def test_a_misframed_body_is_400(start_edge: Any) -> None:
+async def test_a_body_with_invalid_chunk_framing_gets_400(start_edge: Any) -> None:
     async with start_edge() as edge:
         async with raw(edge) as connection:
             await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -168,7 +168,7 @@ async def test_a_body_that_does_not_come_is_408(start_edge: Any) -> None:
         assert edge.server._admission.in_flight == 0
 
 
-async def test_a_client_that_leaves_in_the_middle_of_its_body_frees_its_place(start_edge: Any) -> None:
+async def test_a_client_that_disconnects_mid_body_frees_its_request_slot(start_edge: Any) -> None:
     async with start_edge() as edge:
         async with raw(edge) as connection:
             await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n{")
@@ -178,7 +178,7 @@ async def test_a_client_that_leaves_in_the_middle_of_its_body_frees_its_place(st
         assert not edge.store.writes
 
 
-async def test_a_header_that_does_not_come_closes_the_connection(start_edge: Any) -> None:
+async def test_an_idle_connection_or_incomplete_header_is_closed_after_the_keepalive_timeout(start_edge: Any) -> None:
     async with start_edge(limits=Limits(keepalive_timeout_s=0.05)) as edge:
         async with raw(edge) as connection:
             await connection.say(b"GET / HT")
@@ -209,7 +209,7 @@ async def test_pipelined_requests_are_answered_in_order(start_edge: Any) -> None
         assert revisions == [11, 12, 13, 14, 15]
 
 
-async def test_http_1_0_and_connection_close(start_edge: Any) -> None:
+async def test_keep_alive_follows_the_http_version_and_the_connection_header(start_edge: Any) -> None:
     async with start_edge() as edge:
         for head, kept in (
             (b"GET /livez HTTP/1.0\r\n\r\n", False),
@@ -224,7 +224,7 @@ async def test_http_1_0_and_connection_close(start_edge: Any) -> None:
                     assert await connection.closed() == b""
 
 
-async def test_expect_100_continue(start_edge: Any) -> None:
+async def test_a_request_with_expect_gets_100_continue_and_is_then_served(start_edge: Any) -> None:
     async with start_edge() as edge, raw(edge) as connection:
         await connection.say(
             b"POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n" % len(SET)
@@ -262,7 +262,7 @@ SIZED = (b"Content-Length: 3",)
         (b"PUT /v1/kv/a", (b"Transfer-Encoding: gzip, chunked",), 501),
     ],
 )
-async def test_what_is_refused_by_its_head_is_refused_before_its_body(
+async def test_a_request_refusable_by_its_headers_is_refused_without_100_continue(
     start_edge: Any, start: bytes, lines: tuple[bytes, ...], status: int
 ) -> None:
     """Who reads the body from a pipe has it only once: no 100 before a 307, or any other refusal."""
@@ -276,7 +276,7 @@ async def test_what_is_refused_by_its_head_is_refused_before_its_body(
         assert (found, headers["connection"]) == (status, "close")
 
 
-async def test_a_follower_that_may_serve_it_asks_for_the_body(start_edge: Any) -> None:
+async def test_a_follower_sends_100_continue_for_a_request_that_it_can_serve_or_forward(start_edge: Any) -> None:
     async with start_edge() as leader:
         store = FakeStore(leader=LeaderHint("n2", leader.rest))
         store.fail = NotLeader("n2 is.", leader=store.leader)
@@ -293,7 +293,7 @@ async def test_a_follower_that_may_serve_it_asks_for_the_body(start_edge: Any) -
             assert (await connection.reply())[0] == 200  # HTTP/1.0 knows no 100
 
 
-async def test_an_absolute_target(start_edge: Any) -> None:
+async def test_a_request_with_an_absolute_url_as_its_target_is_served(start_edge: Any) -> None:
     async with start_edge() as edge, raw(edge) as connection:
         await connection.say(b"GET http://elsewhere/livez HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await connection.reply())[0] == 200

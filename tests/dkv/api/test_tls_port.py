@@ -99,7 +99,7 @@ def visit(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(scaled(10)))
-async def test_each_hears_its_own_bytes_however_records_are_cut_and_mixed(visit, seed):
+async def test_each_tls_connection_gets_its_own_bytes_however_records_are_split_and_mixed(visit, seed):
     rng, visitors = random.Random(seed), await visit(5)
     sent = dict.fromkeys(visitors, b"")
     for _ in range(300):
@@ -118,7 +118,7 @@ async def test_each_hears_its_own_bytes_however_records_are_cut_and_mixed(visit,
 
 
 @pytest.mark.parametrize("size", SIZES)
-async def test_a_record_whose_last_byte_comes_alone_is_heard_whole(visit, size):
+async def test_a_tls_record_whose_last_byte_arrives_separately_is_delivered_complete(visit, size):
     (visitor,) = await visit(1)
     visitor.tls.write(b"x" * size)
     for count in (visitor.outgoing.pending - 1, 1):
@@ -147,7 +147,7 @@ def protocol_raises(visitor):
 
 
 @pytest.mark.parametrize("mishap", [garbage, bytes_behind_its_end, closed_before_its_turn, protocol_raises])
-async def test_what_ends_one_connection_leaves_the_others_alone(visit, mishap):
+async def test_a_failure_of_one_tls_connection_does_not_affect_the_others(visit, mishap):
     errors = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(str(context["exception"])))
     before, victim, after = visitors = await visit(3)
@@ -165,7 +165,7 @@ async def test_what_ends_one_connection_leaves_the_others_alone(visit, mishap):
     assert errors == ["as asked"] * (mishap is protocol_raises)
 
 
-async def test_what_came_before_the_end_of_the_stream_is_heard_before_it(visit):
+async def test_data_received_before_eof_is_delivered_before_the_eof(visit):
     (visitor,) = await visit(1)
     visitor.pass_on()
     await passes()

@@ -18,7 +18,7 @@ def get(key):
     return {"cmd": "get", "key": key}
 
 
-async def test_one_branch_runs_and_each_of_its_commands_is_answered(start_edge):
+async def test_a_txn_runs_one_branch_and_returns_a_reply_for_each_of_its_commands(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")  # at revision 11
         txn = {"compare": [{"key": "a", "revision": 11}], "then": [put("a", "2"), get("b")], "else": [get("a")]}
@@ -48,7 +48,7 @@ async def test_one_branch_runs_and_each_of_its_commands_is_answered(start_edge):
         ({"key": "z", "val": "b", "op": "<"}, False),
     ],
 )
-async def test_what_can_be_compared(start_edge, compare, holds):
+async def test_a_txn_comparison_decides_between_success_and_txn_failed(start_edge, compare, holds):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "a")
         await edge.ask("PUT", "/v1/kv/a", "b")
@@ -61,7 +61,7 @@ async def test_what_can_be_compared(start_edge, compare, holds):
             assert (await edge.ask("GET", "/v1/kv/c")).status == 404
 
 
-async def test_a_repeated_transaction_takes_effect_once_and_tells_what_it_still_can(start_edge):
+async def test_a_retried_txn_takes_effect_once_and_marks_overwritten_values_as_lost(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a", "1")
         await edge.ask("PUT", "/v1/kv/b", "2")
@@ -78,7 +78,7 @@ async def test_a_repeated_transaction_takes_effect_once_and_tells_what_it_still_
     assert (other.status, other.body["code"]) == (422, "ID_REUSED")
 
 
-async def test_bytes_come_as_base64_and_say_so(start_edge):
+async def test_a_txn_returns_binary_values_as_base64_labelled_as_bytes(start_edge):
     async with start_edge() as edge:
         await edge.ask("PUT", "/v1/kv/a?raw", b"\xff")
         answer = await edge.ask("POST", "/v1/txn", {"then": [get("a"), put("b", "AA==", encoding="base64")]})
@@ -110,7 +110,7 @@ async def test_bytes_come_as_base64_and_say_so(start_edge):
         ({"then": [put("a")], "levle": "none"}, 400, "levle"),
     ],
 )
-async def test_bad_input_is_refused_with_a_sentence(start_edge, body, status, says):
+async def test_an_invalid_txn_is_refused_with_a_reason_and_writes_nothing(start_edge, body, status, says):
     async with start_edge() as edge:
         answer = await edge.ask("POST", "/v1/txn", body)
         assert (answer.status, answer.body["outcome"]) == (status, "not_applied")
@@ -118,7 +118,7 @@ async def test_bad_input_is_refused_with_a_sentence(start_edge, body, status, sa
         assert not edge.store.writes
 
 
-async def test_without_replies_it_may_be_as_long_as_a_batch_and_takes_effect_once(start_edge):
+async def test_a_txn_with_replies_false_may_be_as_long_as_a_batch_and_takes_effect_once(start_edge):
     path, sets = "/v1/txn?replies=false", [put(f"k{n}") for n in range(BATCH_COMMANDS_MAX + 1)]
     compares = [{"key": "a", "revision": 0}] * (TXN_OPERATIONS_MAX + 1)
     async with start_edge() as edge:

@@ -64,7 +64,9 @@ def waits_of(edge):
 
 @pytest.mark.parametrize("has_tls", [True, False], ids=["tls", "plain"])
 @pytest.mark.parametrize("kind", ["wait", "watch"])
-async def test_slow_readers_of_one_change_share_its_value(start_edge, inside, pki, traced, kind, has_tls):
+async def test_slow_readers_of_the_same_change_share_one_copy_of_its_value(
+    start_edge, inside, pki, traced, kind, has_tls
+):
     watched = Watched(inside)
     await watched.set("k", value="x" * VALUE_BYTES)
     targets = {"wait": f"/v1/wait/k?revision={inside.replica.last_index}&timeout=600", "watch": "/v1/watch?key=k"}
@@ -85,7 +87,9 @@ async def test_slow_readers_of_one_change_share_its_value(start_edge, inside, pk
         await eventually(lambda: not edge.server.replies_bytes())
 
 
-async def test_replies_that_differ_only_in_the_middle_stay_apart_and_outlast_a_close(start_edge, inside, pki):
+async def test_large_replies_differing_only_in_the_middle_arrive_intact_despite_connection_close(
+    start_edge, inside, pki
+):
     values = {key: f"{'x' * 450_000}{key}{'x' * 450_000}" for key in "ab"}
     watched = Watched(inside)
     async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 2) as readers:
@@ -97,7 +101,7 @@ async def test_replies_that_differ_only_in_the_middle_stay_apart_and_outlast_a_c
             assert (await read_until(reader, b"the end")).partition(b"\r\n\r\n")[2] == value.encode()
 
 
-async def test_a_watch_that_is_ended_gets_its_large_event_first(start_edge, inside, pki):
+async def test_a_watch_ended_by_a_drain_receives_its_pending_large_event_first(start_edge, inside, pki):
     watched = Watched(inside)
     async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 1) as [reader]:
         reader.sendall(request("GET", "/v1/watch", version="1.0"))
@@ -109,7 +113,7 @@ async def test_a_watch_that_is_ended_gets_its_large_event_first(start_edge, insi
         assert (event.count(b"~"), b"SHUTTING_DOWN" in end) == (VALUE_BYTES, True)
 
 
-async def test_an_idle_connection_holds_no_body(start_edge, traced):
+async def test_an_idle_connection_keeps_no_reply_body_in_memory(start_edge, traced):
     async with start_edge() as edge, connected(edge, None) as readers:
         await edge.ask("PUT", "/v1/kv/k", "~" * VALUE_BYTES)
         traced.start()
@@ -121,7 +125,7 @@ async def test_an_idle_connection_holds_no_body(start_edge, traced):
 
 
 @pytest.mark.parametrize(("is_patient", "looks"), [(True, 4), (False, 2)])
-async def test_the_time_to_read_begins_anew_while_the_client_reads_on(is_patient, looks):
+async def test_the_write_timeout_restarts_while_the_client_keeps_reading(is_patient, looks):
     lost = asyncio.Event()
     transport = mock.Mock(abort=lost.set)
     transport.get_write_buffer_size.side_effect = [900_000, 600_000, 300_000, 299_000]
@@ -129,7 +133,7 @@ async def test_the_time_to_read_begins_anew_while_the_client_reads_on(is_patient
     assert transport.get_write_buffer_size.call_count == looks
 
 
-async def test_a_watcher_that_reads_a_part_of_its_event_is_not_stuck():
+async def test_a_watcher_that_reads_part_of_its_event_counts_as_making_progress():
     transport = mock.Mock(**{"get_write_buffer_size.side_effect": [900_000, 600_000, 599_000]})
     stream = Stream(None, transport, None, Caller("", True))
     stream.pause_writing()

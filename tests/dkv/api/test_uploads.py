@@ -41,7 +41,7 @@ async def flood(leader, follower):
     return gate, answers
 
 
-async def test_a_follower_forwards_few_uploads_at_once_and_refuses_the_late_ones(start_edge):
+async def test_a_follower_limits_concurrent_forwarded_uploads_and_refuses_overdue_ones(start_edge):
     clock = standing_clock()
     async with two_nodes(start_edge, clock) as (leader, follower):
         gate, answers = await flood(leader, follower)
@@ -71,7 +71,7 @@ async def test_uploads_that_wait_at_a_follower_go_to_the_next_leader(start_edge,
 
 
 @pytest.mark.parametrize(("has_answered", "code"), [(True, "BUSY"), (False, "NO_LEADER")])
-async def test_a_leader_that_answers_is_busy_if_a_dial_takes_too_long(start_edge, has_answered, code):
+async def test_a_connect_timeout_to_a_leader_that_answered_recently_is_reported_as_busy(start_edge, has_answered, code):
     async def time_out(send):
         now = clock.now() + 1
         clock.now = lambda: now
@@ -90,7 +90,7 @@ async def test_a_leader_that_answers_is_busy_if_a_dial_takes_too_long(start_edge
 @pytest.mark.parametrize(
     "asked", [("GET", "/v1/kv?prefix=k"), ("POST", "/", [command("set", "k", "v")] * 500)], ids=["listings", "batches"]
 )
-async def test_a_small_node_lets_requests_wait_that_hold_little(start_edge, asked):
+async def test_a_node_with_little_memory_queues_many_requests_if_they_are_small(start_edge, asked):
     async with start_edge(clock=standing_clock(), limits=Limits(waiting_fraction=4 / READ_MAX)) as edge:
         edge.store.gate = asyncio.Event()
         answers = asyncio.gather(*(edge.ask(*asked) for _ in range(30)))
@@ -109,7 +109,9 @@ async def begin_upload(edge, stack, data):
 
 @pytest.mark.parametrize(("headers", "deadline"), [((), 1070), (("X-DKV-Timeout: 50",), 1050)], ids=["usual", "own"])
 @pytest.mark.parametrize("target", ["/", "/v1/txn"])
-async def test_only_the_usual_timeout_begins_after_the_upload(start_edge, target, headers, deadline):
+async def test_the_default_timeout_starts_after_the_upload_but_an_explicit_one_does_not(
+    start_edge, target, headers, deadline
+):
     sets = [command("set", "k", LARGE * 2)]
     data = request(
         "POST", f"{target}?forward=1", json.dumps(sets if target == "/" else {"then": sets}).encode(), *headers
@@ -139,7 +141,7 @@ async def test_an_upload_that_makes_progress_outlasts_the_timeout_for_bodies(sta
 
 
 @pytest.mark.slow
-async def test_thirty_slow_uploads_let_a_quick_one_pass_and_are_served(start_edge):
+async def test_thirty_slow_uploads_do_not_block_a_fast_upload_and_all_succeed(start_edge):
     data = request("PUT", "/v1/kv/slow?raw", b"x" * 1_000_000)
     async with start_edge(clock=standing_clock(), limits=PATIENT) as edge:
         with ExitStack() as stack:
@@ -165,7 +167,7 @@ async def test_an_upload_that_is_refused_unread_keeps_its_connection(start_edge)
 
 
 @pytest.mark.parametrize(("late_s", "keeps_share"), [(0.0, False), (0.1, True)])
-async def test_a_request_is_not_taken_for_stalled_while_its_node_is_busy(late_s, keeps_share):
+async def test_a_request_is_not_treated_as_stalled_while_its_node_is_busy(late_s, keeps_share):
     clock = standing_clock()
     bulk = Bulk(0, clock, QueueMeter())
     job = Job(0, 100)
@@ -175,7 +177,7 @@ async def test_a_request_is_not_taken_for_stalled_while_its_node_is_busy(late_s,
     assert (job in bulk.work.running) == keeps_share
 
 
-async def test_the_redirect_of_a_forwarded_write_keeps_no_frame_with_its_body(start_edge):
+async def test_the_not_leader_error_of_a_forwarded_write_keeps_no_traceback(start_edge):
     async with two_nodes(start_edge, standing_clock()) as (_, follower):
         assert (await follower.ask("PUT", FORWARDED, LARGE)).status == 200
         assert follower.store.fail.__traceback__ is None

@@ -50,7 +50,9 @@ async def write(watched, *commands):
         (True, "revision={}", [DELETE], None),
     ],
 )
-async def test_a_wait_ends_with_its_state_however_brief(start_edge, watched, exists, query, commands, value):
+async def test_a_wait_returns_the_awaited_state_even_if_the_key_is_in_it_only_briefly(
+    start_edge, watched, exists, query, commands, value
+):
     [before] = await write(watched, Command(Op.SET, "r/k" if exists else "other", "old"))
     async with start_edge(watched) as edge:
         task = await waiting(edge, query.format(before.revision))
@@ -63,7 +65,7 @@ async def test_a_wait_ends_with_its_state_however_brief(start_edge, watched, exi
         assert not edge.server._waits._groups
 
 
-async def test_what_is_answered_without_a_change(start_edge, watched):
+async def test_satisfied_timed_out_and_invalid_waits_are_answered_without_a_key_change(start_edge, watched):
     await watched.set("k")
     codes = {"": None, "forward=1": None, "revision=0": None, "until=gone&timeout=0": "WAIT_TIMEOUT"}
     codes["until=gone&timeout=20ms"] = "WAIT_TIMEOUT"
@@ -81,13 +83,13 @@ async def test_waits_are_limited_and_end_when_the_node_stops(start_edge, watched
         assert (await task).body["code"] == "SHUTTING_DOWN"
 
 
-async def test_a_caller_that_hangs_up_gives_its_place_back(start_edge, watched):
+async def test_a_waiting_caller_that_disconnects_frees_its_request_slot(start_edge, watched):
     async with start_edge(watched) as edge:
         (await waiting(edge)).cancel()
         await eventually(lambda: edge.server._admission.is_idle)
 
 
-async def test_a_wait_needs_its_right_until_it_ends(start_edge, watched):
+async def test_a_wait_requires_read_rights_and_gets_401_if_its_token_is_revoked(start_edge, watched):
     async with start_edge(watched, policy=policy()) as edge:
         headers = await shop(edge)
         for target in ("/v1/wait/x", "/v1/watch?key=x", "/v1/count", "/v1/kv?delimiter=/"):
@@ -99,7 +101,7 @@ async def test_a_wait_needs_its_right_until_it_ends(start_edge, watched):
         assert (await task).status == 401
 
 
-async def test_a_watch_of_one_key_beside_one_of_its_prefix(start_edge, watched):
+async def test_a_key_watch_sees_only_that_key_while_a_prefix_watch_sees_longer_keys_too(start_edge, watched):
     async with (
         start_edge(watched) as edge,
         listening(edge, "?key=ab&forward=1") as one,

@@ -38,7 +38,9 @@ async def watched(inside: Inside) -> Watched:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("before", ["", "/livez"])
-async def test_what_is_written_from_now_on_is_told(start_edge: StartEdge, watched: Watched, before: str) -> None:
+async def test_a_watch_reports_new_writes_and_can_resume_from_an_event_token(
+    start_edge: StartEdge, watched: Watched, before: str
+) -> None:
     await watched.set("a0")
     async with start_edge(watched, watched.operations) as edge:
         async with listening(edge, "?prefix=a", before) as listener:
@@ -59,7 +61,7 @@ async def test_what_is_written_from_now_on_is_told(start_edge: StartEdge, watche
 
 
 @pytest.mark.asyncio
-async def test_what_a_token_may_be_refused_for(
+async def test_a_watch_with_an_unusable_resume_token_is_refused_or_redirected(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 1)
@@ -91,7 +93,7 @@ async def test_what_a_token_may_be_refused_for(
 
 
 @pytest.mark.asyncio
-async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
+async def test_a_watch_with_a_token_ahead_of_the_node_starts_once_the_node_catches_up(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     async with start_edge(watched, watched.operations) as edge:
@@ -110,7 +112,9 @@ async def test_who_is_ahead_of_the_node_is_served_once_it_has_come_there(
 
 
 @pytest.mark.asyncio
-async def test_head_answers_without_a_stream(start_edge: StartEdge, watched: Watched) -> None:
+async def test_a_head_request_to_watch_returns_headers_without_starting_a_stream(
+    start_edge: StartEdge, watched: Watched
+) -> None:
     async with start_edge(watched, watched.operations) as edge:
         answer = await edge.ask("HEAD", "/v1/watch")
         assert (answer.status, answer.headers["Content-Type"]) == (200, "text/event-stream; charset=utf-8")
@@ -119,7 +123,9 @@ async def test_head_answers_without_a_stream(start_edge: StartEdge, watched: Wat
 
 
 @pytest.mark.asyncio
-async def test_watchers_have_a_limit_of_their_own(start_edge: StartEdge, watched: Watched) -> None:
+async def test_watchers_over_their_own_limit_get_429_while_other_requests_are_served(
+    start_edge: StartEdge, watched: Watched
+) -> None:
     limits = Limits(watchers_max=2, connections_max=3, drain_timeout_s=0.2)
     async with (
         start_edge(watched, watched.operations, limits) as edge,
@@ -133,7 +139,7 @@ async def test_watchers_have_a_limit_of_their_own(start_edge: StartEdge, watched
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place(
+async def test_a_watcher_that_does_not_read_buffers_little_and_gets_410_when_it_resumes(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 2_000_000)
@@ -165,7 +171,7 @@ async def test_who_does_not_read_costs_little_and_is_told_that_it_lost_its_place
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_stops_sends_all_away_at_once(start_edge: StartEdge, watched: Watched) -> None:
+async def test_a_draining_node_ends_all_watches_with_shutting_down(start_edge: StartEdge, watched: Watched) -> None:
     async with start_edge(watched, watched.operations) as edge, listening(edge) as one, listening(edge) as two:
         edge.server.drain()
         for listener in (one, two):
@@ -176,7 +182,9 @@ async def test_a_node_that_stops_sends_all_away_at_once(start_edge: StartEdge, w
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_stops_without_a_pause_says_so_too(start_edge: StartEdge, watched: Watched) -> None:
+async def test_a_node_that_stops_without_draining_still_sends_shutting_down_to_all_watchers(
+    start_edge: StartEdge, watched: Watched
+) -> None:
     async with start_edge(watched, watched.operations) as edge, AsyncExitStack() as stack:
         listeners = [await stack.enter_async_context(listening(edge)) for _ in range(watchers_module.SLICE_WRITES + 1)]
         await edge.server.stop()
@@ -187,7 +195,7 @@ async def test_a_node_that_stops_without_a_pause_says_so_too(start_edge: StartEd
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_none(
+async def test_a_node_whose_reads_hang_ends_its_watches_and_accepts_no_new_ones(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its replica names a leader all the while, as one does that hears heartbeats and cannot answer them."""
@@ -211,7 +219,7 @@ async def test_a_node_whose_reads_do_not_end_sends_its_watchers_away_and_takes_n
 
 
 @pytest.mark.asyncio
-async def test_an_event_source_is_put_off_by_a_stream_and_refused_by_a_status(
+async def test_an_event_source_gets_temporary_errors_in_a_stream_and_final_ones_as_a_status(
     start_edge: StartEdge, watched: Watched
 ) -> None:
     async def put_off(query: str = "", **headers: str) -> str:
@@ -271,7 +279,7 @@ async def forget(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> list[byte
     [({"Origin": PAGE}, OnFollower.REDIRECT), ({"Accept": EVENTS}, OnFollower.REDIRECT), ({}, OnFollower.FORWARD)],
     ids=["page", "event source", "forward"],
 )
-async def test_who_cannot_follow_a_redirect_gets_old_changes_by_way_of_this_node(
+async def test_old_changes_are_relayed_from_another_node_for_a_watcher_that_cannot_redirect(
     start_edge: StartEdge,
     watched: Watched,
     monkeypatch: pytest.MonkeyPatch,
@@ -297,7 +305,7 @@ async def test_who_cannot_follow_a_redirect_gets_old_changes_by_way_of_this_node
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("status", [200, 503])
-async def test_a_relay_that_breaks_ends_behind_a_whole_event(
+async def test_a_broken_watch_relay_ends_with_not_ready_after_a_complete_event(
     start_edge: StartEdge, watched: Watched, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
     blocks = await forget(watched, monkeypatch)
@@ -337,7 +345,9 @@ async def test_a_relay_promises_the_ends_of_batches_if_asked_and_then_refuses_an
 
 
 @pytest.mark.asyncio
-async def test_ordinary_libraries_get_each_event_at_once_and_whole(start_edge, watched, monkeypatch) -> None:
+async def test_common_http_libraries_receive_each_watch_event_immediately_and_complete(
+    start_edge, watched, monkeypatch
+) -> None:
     monkeypatch.setattr(watches_module, "BEAT_S", 3600.0)  # No heartbeat pushes an event through a buffer.
     text = "grün\x85\u2028\u2029绿"
     async with start_edge(watched) as edge:
@@ -355,7 +365,7 @@ async def test_ordinary_libraries_get_each_event_at_once_and_whole(start_edge, w
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("before", ["", "/livez"], ids=["lane", "aiohttp"])
-async def test_only_watchers_that_ask_get_pings_up_to_the_limit(
+async def test_pings_go_only_to_watchers_that_request_them_up_to_the_limit(
     start_edge: StartEdge, watched: Watched, before: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pings_module, "PINGED_MAX", 1)
@@ -385,7 +395,9 @@ async def test_pings_say_that_the_leader_is_lost_until_it_is_back(
 
 
 @pytest.mark.asyncio
-async def test_all_events_of_a_batch_but_the_last_have_more(start_edge: StartEdge, watched: Watched) -> None:
+async def test_all_events_of_a_batch_except_the_last_have_the_more_flag(
+    start_edge: StartEdge, watched: Watched
+) -> None:
     async with start_edge(watched, watched.operations) as edge, listening(edge, "?prefix=a") as listener:
         assert b"X-DKV-More: 1\r\n" in listener.head
         await watched.set("a1", "a2", "b")

@@ -39,7 +39,7 @@ def ask(machine):
     return lambda request: handlers[type(request)](request, 0.0)
 
 
-async def test_a_sharded_group_is_pinned_only_while_the_hold_stands(ask, machine):
+async def test_a_sharded_group_can_be_pinned_for_backup_only_while_its_hold_is_active(ask, machine):
     apply(machine, entries.command_of(entries.Begin()))
     for hold in (None, TXN):
         with pytest.raises(SlotMoved):
@@ -51,7 +51,7 @@ async def test_a_sharded_group_is_pinned_only_while_the_hold_stands(ask, machine
         await ask(PinExcerpt(1, OTHER, TXN))
 
 
-async def test_a_repeated_or_late_fetch_skips_nothing(ask):
+async def test_a_repeated_backup_fetch_returns_the_same_data_and_an_outdated_one_is_refused(ask):
     await ask(PinExcerpt(1, BACKUP, None))
     first, again = await asyncio.gather(*(ask(FetchExcerpt(1, BACKUP, 0)) for _ in range(2)))
     second = await ask(FetchExcerpt(1, BACKUP, len(first)))
@@ -62,7 +62,7 @@ async def test_a_repeated_or_late_fetch_skips_nothing(ask):
 
 
 @pytest.mark.parametrize("is_needed", [False, True], ids=["released", "its lease ends"])
-async def test_a_pin_that_has_ended_makes_room(ask, is_needed, monkeypatch):
+async def test_an_expired_or_released_backup_pin_frees_its_slot_for_another_backup(ask, is_needed, monkeypatch):
     monkeypatch.setattr(parts, "PINS_MAX", 1)
     await ask(PinExcerpt(1, BACKUP, None))
     with pytest.raises(Busy, match="already"):

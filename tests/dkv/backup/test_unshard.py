@@ -67,7 +67,7 @@ def values(machine, *keys):
     return "".join("-" if (row := machine.get(key)) is None else row.value for key in keys)
 
 
-def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(groups):
+def test_merging_groups_copied_during_a_move_keeps_the_newest_slot_or_reports_a_gap(groups):
     home, other = groups
     # A row for each moment of home, a column for each of the other group. "!" marks a slot that nobody has whole.
     wanted = [
@@ -89,13 +89,13 @@ def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(g
         assert values(machine, "stays") == "x"
 
 
-def test_an_older_replica_stands_in_only_for_what_the_newer_one_lacks(groups):
+def test_a_merge_uses_an_older_replica_only_for_slots_that_the_newer_one_lacks(groups):
     home, _ = groups
     home.do(put("stays", "y"))
     assert values(merged(home.at(), home.at(3)), "stays", "{m}a") == "y2"
 
 
-def test_times_to_live_revisions_ids_locks_and_deletions_carry_over(groups):
+def test_a_merge_preserves_ttls_revisions_idempotency_ids_locks_and_deletions(groups):
     home, other = groups
     other.do(*(put(f"{{m}}gone/{number}", "x") for number in range(2000)))
     other.do(entries.Prepare(TXN, [2], entries.Part(then=[(0, Command(Op.DELETE_PREFIX, "{m}gone/"))])))
@@ -109,7 +109,7 @@ def test_times_to_live_revisions_ids_locks_and_deletions_carry_over(groups):
     assert machine.get("{m}a") == row
 
 
-def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, monkeypatch):
+def test_a_merge_with_too_many_ids_keeps_the_newest_by_each_groups_own_clock(groups, monkeypatch):
     home, other = groups
     home.time_ms += 100
     home.do(put("stays", "y", id="youngest"))
@@ -120,7 +120,7 @@ def test_of_too_many_ids_the_youngest_stay_by_each_group_s_own_clock(groups, mon
     assert [machine.has_answered(put("any", "", id=id)) for id in ("early", "late", "youngest")] == [False, True, True]
 
 
-def test_a_merged_state_refuses_the_marks_of_all_ids_that_it_lacks(groups, monkeypatch):
+def test_a_merged_state_refuses_retries_of_dropped_ids_with_mark_expired(groups, monkeypatch):
     home, other = groups
     monkeypatch.setattr(idempotency, "IDS_MAX", 2)
     for mark in (100, 200):
@@ -156,7 +156,9 @@ BEFORE, PREPARED, FINISHED, FORGOTTEN, LOST = -4, -3, -2, -1, None
         (PREPARED, LOST, Branch.THEN, "x-", Endings(doubtful=1)),
     ],
 )
-def test_a_prepared_transaction_ends_as_its_votes_say(groups, at_home, at_other, branch, shown, endings):
+def test_a_merge_commits_or_aborts_a_prepared_transaction_according_to_its_votes(
+    groups, at_home, at_other, branch, shown, endings
+):
     command = transactions.command_of(transactions.Transaction([], [put("stays", "T"), put("{m}a", "T")]), "once")
     parts = votes.divide([command], lambda slot: 2 if slot == SLOT else 1, [1, 2])
     for group in groups:
@@ -175,6 +177,6 @@ def test_a_prepared_transaction_ends_as_its_votes_say(groups, at_home, at_other,
         assert [result.revision for result in apply(machine, command).value] == revisions
 
 
-def test_one_group_among_several_is_never_copied_as_if_it_were_all(groups):
+def test_copying_a_single_group_of_a_sharded_cluster_as_the_whole_state_is_refused(groups):
     with pytest.raises(BadBlocks, match="lacks the keys"):
         list(copies.copy(groups[0].past[-1], REVISION, ()))

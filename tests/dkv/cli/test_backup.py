@@ -58,7 +58,7 @@ def serve(monkeypatch):
         (refusal(507, "NO_SPACE"), 1, "NO_SPACE"),
     ],
 )
-def test_a_failure_keeps_the_earlier_file_and_another_node_steps_in(serve, tmp_path, reply, code, said):
+def test_a_failed_backup_keeps_the_existing_file_and_the_next_node_is_tried(serve, tmp_path, reply, code, said):
     file, bad = tmp_path / "file", serve(*reply)
     file.write_text("earlier")
     assert said in dkv("backup", file, "--direct", "-n", bad, code=code).stderr
@@ -68,7 +68,7 @@ def test_a_failure_keeps_the_earlier_file_and_another_node_steps_in(serve, tmp_p
 
 
 @pytest.mark.slow
-def test_a_node_that_stands_still_is_given_up(serve, tmp_path, monkeypatch):
+def test_a_backup_from_a_stalled_node_times_out_and_the_next_node_is_tried(serve, tmp_path, monkeypatch):
     file, still = tmp_path / "file", serve(0)
     assert "--timeout" in dkv("backup", file, "--direct", "-n", still, "--timeout", 0.1, code=4).stderr
     monkeypatch.setattr(download, "TIMEOUT_S", 0.1)
@@ -76,7 +76,7 @@ def test_a_node_that_stands_still_is_given_up(serve, tmp_path, monkeypatch):
     assert file.read_bytes() == BACKUP
 
 
-def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
+def test_a_backup_to_an_unusable_path_or_full_disk_fails_and_leaves_no_file(serve, tmp_path, monkeypatch):
     def full(fd, data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -89,12 +89,12 @@ def test_places_that_take_no_backup(serve, tmp_path, monkeypatch):
     assert os.listdir(tmp_path) == ["pipe"]
 
 
-def test_followers_come_first_and_of_them_those_that_were_given():
+def test_backup_sources_are_ordered_followers_first_and_given_addresses_before_others():
     members = [{"rest": name, "leader": name == "a", "reachable": name != "d"} for name in "abcd"]
     assert candidates(["proxy", "a", "c"], {"members": members}) == ["c", "b", "a", "proxy"]
 
 
-def test_a_backup_goes_through_a_pipe_alone_and_another_node_steps_in_before_its_first_byte(serve):
+def test_a_backup_to_stdout_prints_only_the_data_and_fails_over_before_the_first_byte(serve):
     nodes = f"{serve(200, BACKUP[:-1])},{serve(200, BACKUP)}"
     assert dkv("backup", "-", "--direct", "-n", nodes).stdout_bytes == BACKUP
     done = dkv("backup", "-", "--direct", "-n", serve(200, BACKUP), "-o", "json")
@@ -103,14 +103,14 @@ def test_a_backup_goes_through_a_pipe_alone_and_another_node_steps_in_before_its
 
 
 @pytest.mark.parametrize("bad", [BACKUP[:-1], BACKUP[:999] + b"rot" + BACKUP[1002:], BACKUP + b"x"], ids=len)
-def test_a_failure_within_a_pipe_leaves_what_the_check_refuses(serve, monkeypatch, bad):
+def test_a_backup_to_stdout_that_fails_midway_leaves_output_that_check_rejects(serve, monkeypatch, bad):
     monkeypatch.setattr(download, "CHUNK_BYTES", 100)
     failed = dkv("backup", "-", "--direct", "-n", f"{serve(200, bad)},{serve(200, BACKUP)}", code=4)
     assert (failed.stdout_bytes, "discard it" in failed.stderr) == (bad[:-100], True)
     assert "cut short" in dkv("backup", "--check", "-", stdin=failed.stdout_bytes, code=1).stderr
 
 
-def test_a_file_named_as_the_pipe_is_still_a_file(serve, tmp_path, monkeypatch):
+def test_the_path_dot_slash_dash_means_a_file_rather_than_stdin_or_stdout(serve, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     dkv("backup", "./-", "--direct", "-n", serve(200, BACKUP))
     assert (tmp_path / "-").read_bytes() == BACKUP
@@ -127,7 +127,7 @@ def test_a_file_named_as_the_pipe_is_still_a_file(serve, tmp_path, monkeypatch):
         (os.pipe, "stdout", [], 5, "Broken pipe. No backup was saved"),
     ],
 )
-def test_a_terminal_and_a_closed_pipe_get_a_sentence(serve, opened, stream, more, code, said):
+def test_a_backup_to_a_terminal_or_closed_pipe_fails_without_a_traceback(serve, opened, stream, more, code, said):
     command = [sys.executable, "-m", "dkv", "backup", "-", *more, "--direct", "-n", serve(200, BACKUP)]
     far, near = opened()
     with open(far, "rb") as other_end, open(near, "wb"):

@@ -44,7 +44,7 @@ ITEMS = [
 ]
 
 
-def test_a_scan_is_one_line_a_key(node: Any) -> None:
+def test_scan_prints_one_line_per_key(node: Any) -> None:
     node.script = [page(node, ITEMS[:1], "t1"), page(node, ITEMS[1:])]
     plain = run("scan", "-n", node.address)
     assert (plain.exit_code, plain.stderr) == (0, "")
@@ -58,7 +58,7 @@ def test_a_scan_is_one_line_a_key(node: Any) -> None:
     assert "limit=1&keys=1" in node.seen[-1].path
 
 
-def test_an_export_is_of_one_state_and_can_be_imported(node: Any) -> None:
+def test_export_reads_a_snapshot_and_its_output_can_be_imported(node: Any) -> None:
     node.script = [page(node, ITEMS)]
     exported = run("export", "a", "-n", node.address)
     assert exported.exit_code == 0
@@ -74,7 +74,9 @@ def test_an_export_is_of_one_state_and_can_be_imported(node: Any) -> None:
     ]
 
 
-def test_an_export_that_breaks_off_says_so_and_leaves_whole_lines(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_export_reports_that_it_is_incomplete_and_leaves_whole_lines(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(bulk, "WRITTEN_BYTES", 1)
     names = page(node, ITEMS, "t0")
     node.script = [names, page(node, ITEMS, "t1"), refusal(node, 410, "COMPACTED")]
@@ -88,7 +90,9 @@ def line(key: str, **more: Any) -> str:
     return json.dumps({"key": key, "val": "v", **more}) + "\n"
 
 
-def test_lines_go_in_batches_and_one_can_go_on_from_any(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_sends_lines_in_batches_and_can_start_from_a_given_line(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(importer, "BATCH_LINES_MAX", 2)
     node.script = [stored(node, 2), type(node.script[0])(200, {"succeeded": True, "replies": []})]
     imported = run(
@@ -99,7 +103,7 @@ def test_lines_go_in_batches_and_one_can_go_on_from_any(node: Any, monkeypatch: 
     assert [[command["key"] for command in sent] for sent in (batch, transaction["then"])] == [["c", "d"], ["e"]]
 
 
-def test_the_type_of_a_line_counts(node: Any) -> None:
+def test_import_honours_the_type_field_of_a_line(node: Any) -> None:
     node.script = [stored(node, 1)]
     text = json.dumps({"key": "a", "val": "aGk=", "encoding": "base64", "type": "text"})
     assert run("import", "-n", node.address, input=text).exit_code == 0
@@ -108,7 +112,7 @@ def test_the_type_of_a_line_counts(node: Any) -> None:
     assert (refused.exit_code, len(node.seen)) == (1, 1)
 
 
-def test_what_is_there_can_be_kept(node: Any) -> None:
+def test_import_with_keep_does_not_overwrite_existing_keys(node: Any) -> None:
     done = {"val": "v", "revision": 7, "found": False}
     mismatch = {"error": "It is there.", "code": "CAS_MISMATCH", "outcome": "not_applied", "revision": 3}
     node.script = [refusal(node, 409, "CAS_MISMATCH", "unknown", failed=0, replies=[mismatch, done])]
@@ -130,7 +134,7 @@ def test_what_is_there_can_be_kept(node: Any) -> None:
         ("\xff\n", "Line 3"),
     ],
 )
-def test_a_line_that_is_none_ends_it_when_those_before_are_stored(node: Any, third: str, says: str) -> None:
+def test_an_invalid_line_stops_the_import_after_the_earlier_lines_are_stored(node: Any, third: str, says: str) -> None:
     node.script = [stored(node, 2)]
     imported = run("import", "-n", node.address, input=(line("a") + line("b") + third).encode("latin-1"))
     assert (imported.exit_code, imported.stdout) == (1, "")
@@ -139,7 +143,7 @@ def test_a_line_that_is_none_ends_it_when_those_before_are_stored(node: Any, thi
     assert [command["key"] for command in node.seen[0].command] == ["a", "b"]
 
 
-def test_the_line_that_a_node_refuses_is_found(node: Any) -> None:
+def test_import_identifies_the_line_of_a_batch_that_the_node_refuses(node: Any) -> None:
     refused = refusal(node, 413, "TOO_LARGE")
     node.script = [refused, stored(node, 1), refused]
     imported = run("import", "-n", node.address, input=line("a") + line("b") + line("c"))
@@ -150,12 +154,16 @@ def test_the_line_that_a_node_refuses_is_found(node: Any) -> None:
 
 
 @pytest.mark.parametrize(("retry_after_s", "exit_code"), [(0.01, 0), (600, 1)])
-def test_an_import_outlasts_a_busy_cluster_but_not_for_ever(node: Any, retry_after_s: float, exit_code: int) -> None:
+def test_import_retries_while_the_cluster_is_busy_but_only_for_a_limited_time(
+    node: Any, retry_after_s: float, exit_code: int
+) -> None:
     node.script = [*[refusal(node, 429, "BUSY", retry_after_s=retry_after_s)] * 3, stored(node, 1)]
     assert run("import", "-n", node.address, input=line("a")).exit_code == exit_code
 
 
-def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_import_with_an_unknown_outcome_reports_which_lines_are_certainly_stored(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(importer, "BATCH_LINES_MAX", 1)
     node.script = [stored(node, 1), refusal(node, 503, "LEADERSHIP_LOST", "unknown")]
     imported = run("import", "-n", node.address, input=line("a") + line("b"))
@@ -165,7 +173,7 @@ def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.Monk
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_ctrl_c_cuts_no_line_in_two(node: Any, tmp_path: Path) -> None:
+def test_ctrl_c_leaves_only_complete_lines_in_the_output(node: Any, tmp_path: Path) -> None:
     items = [{"key": f"k{number}", "val": "v" * 1000, "revision": 1} for number in range(100)]
     node.script = [page(node, items, "t")]  # for ever
     program = [sys.executable, "-m", "dkv", "export", "-n", node.address]
@@ -191,7 +199,7 @@ TWO_KEYS = [("é", "\u0a0a 😀\u2028"), ("b", "\ufeff2")]
 
 @pytest.mark.parametrize("bom", ["", "\ufeff"], ids=["bare", "marked"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
-def test_a_file_is_read_as_windows_saves_it(node: Any, encoding: str, bom: str) -> None:
+def test_import_reads_files_with_windows_encodings_and_byte_order_marks(node: Any, encoding: str, bom: str) -> None:
     node.script = [stored(node, 2), stored(node, 1)]
     data = (bom + TWO_LINES).encode(encoding)
     result, sent = imported(node, data)
@@ -200,7 +208,7 @@ def test_a_file_is_read_as_windows_saves_it(node: Any, encoding: str, bom: str) 
     assert imported(node, bom.encode(encoding))[0].stdout == "ok, 0 keys\n"
 
 
-def test_files_with_byte_order_marks_can_be_joined(node: Any) -> None:
+def test_import_accepts_concatenated_files_that_each_have_a_byte_order_mark(node: Any) -> None:
     node.script = [stored(node, 4)]
     result, sent = imported(node, TWO_LINES.encode("utf-8-sig") * 2)
     assert (result.exit_code, sent) == (0, TWO_KEYS * 2)
@@ -215,14 +223,14 @@ def test_files_with_byte_order_marks_can_be_joined(node: Any) -> None:
     ],
     ids=["a code page", "half a character", "cut within a character"],
 )
-def test_a_line_that_cannot_be_decoded_is_never_stored_altered(node: Any, data: bytes) -> None:
+def test_import_stops_at_an_undecodable_line_instead_of_storing_it_altered(node: Any, data: bytes) -> None:
     node.script = [stored(node, 1)]
     result, sent = imported(node, data)
     assert (result.exit_code, [key for key, _ in sent]) == (1, ["a"])
     assert "Line 2 is not a valid line of an export: its encoding is neither UTF-8 nor UTF-16" in result.stderr
 
 
-def test_a_line_that_is_too_long_names_the_limit_in_force(node: Any) -> None:
+def test_the_error_for_an_oversized_import_line_states_the_clusters_current_limit(node: Any) -> None:
     node.script = [type(node.script[0])(200, {"value_bytes_max": 1500000})]
     assert "the limit is 1500000 bytes" in imported(node, line("a", val="v" * 2**24).encode())[0].stderr
 
@@ -247,7 +255,9 @@ CONSUL = [{"key": "a/b", "flags": 0, "value": "w6k="}, {"key": "c", "flags": 0, 
     ],
     ids=["etcd", "etcd, indented", "one key of etcd", "snapshot", "Consul", "Consul's API", "gzip", "array", "CR"],
 )
-def test_another_format_is_named(node: Any, data: bytes, named: str) -> None:
+def test_import_of_another_systems_export_names_its_format_and_stores_nothing(
+    node: Any, data: bytes, named: str
+) -> None:
     result, sent = imported(node, data)
     assert (result.exit_code, sent) == (1, [])
     assert f"Nothing was stored. The file is not an export of dkv, but {named}." in result.stderr
@@ -266,14 +276,14 @@ INDENTED = "".join(json.dumps({"key": key, "val": "v"}, indent=2) + "\n" for key
     ],
     ids=["by jq", "on Windows", "by no spaces", "wrapped"],
 )
-def test_indented_json_is_named(node: Any, data: bytes) -> None:
+def test_import_of_indented_json_fails_and_suggests_a_jq_conversion(node: Any, data: bytes) -> None:
     result, sent = imported(node, data)
     assert (result.exit_code, sent) == (1, [])
     assert "not JSON Lines. Put each object on one line: jq -c . FILE | dkv import" in result.stderr
     assert "--from-line" not in result.stderr
 
 
-def test_a_first_line_that_was_cut_off_is_not_taken_for_indented_json(node: Any) -> None:
+def test_a_truncated_first_line_is_not_mistaken_for_indented_json(node: Any) -> None:
     result, _ = imported(node, ('{"key": "a",\n' + line("b")).encode())
     assert "Line 1 is not a valid line of an export" in result.stderr
 
@@ -285,14 +295,14 @@ def test_the_advised_conversion_of_indented_json_works(node: Any) -> None:
     assert imported(node, lines)[1] == [("a", "v"), ("b", "v")]
 
 
-def test_a_value_that_holds_another_format_is_not_taken_for_it(node: Any) -> None:
+def test_a_value_containing_a_foreign_export_is_not_mistaken_for_that_format(node: Any) -> None:
     result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
     assert "Line 1 is not a valid line of an export" in result.stderr
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
 @pytest.mark.parametrize("export", [ETCD, CONSUL], ids=["etcd", "Consul"])
-def test_the_conversion_that_is_advised_works(node: Any, export: Any) -> None:
+def test_the_suggested_jq_program_converts_a_foreign_export_for_import(node: Any, export: Any) -> None:
     data, node.script = json.dumps(export).encode(), [stored(node, 2)]
     program = imported(node, data)[0].stderr.split("'")[1]
     lines = subprocess.run(["jq", "-c", program], input=data, capture_output=True, check=True).stdout

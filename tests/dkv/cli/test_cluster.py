@@ -5,11 +5,11 @@ import pytest
 from dkv.cli.cluster import remarks, removal_advice, sizes_differ
 
 
-def test_a_cluster_that_is_well_needs_no_remark() -> None:
+def test_status_prints_no_notes_for_a_healthy_cluster() -> None:
     assert remarks([{"id": "n1", "version": "2", "versions": {"n1": "2", "n2": None}, "troubles": []}]) == []
 
 
-def test_a_nodes_own_word_for_its_version_counts_more_than_gossip() -> None:
+def test_status_prefers_a_nodes_self_reported_version_over_gossip() -> None:
     old = {"id": "n2", "version": "1"}
     new = {"id": "n1", "version": "2", "versions": {"n1": "2", "n2": "2", "n3": "1"}}
     assert remarks([old, new, {"error": "down"}]) == ["versions differ: 2 at n1; 1 at n2, n3"]
@@ -27,13 +27,13 @@ def test_a_nodes_own_word_for_its_version_counts_more_than_gossip() -> None:
         pytest.param({"config": {"cluster_size": 3}}, {}, False, id="left to the autopilot"),
     ],
 )
-def test_the_advice_to_remove_a_voter(status, member, is_advised) -> None:
+def test_status_suggests_dkv_remove_for_a_failed_voter_only_when_appropriate(status, member, is_advised) -> None:
     dead = {"id": "n3", "voter": True, "reachable": False, "gossip": {"status": "failed"}}
     lines = removal_advice({"leader": {"id": "n1"}, "config": {}} | status, {"members": [dead | member]})
     assert [line.rpartition(": ")[2] for line in lines] == ["dkv remove n3"] * is_advised
 
 
-def test_different_cluster_sizes_are_named() -> None:
+def test_status_lists_the_nodes_that_disagree_on_the_cluster_size() -> None:
     answers = [{"id": f"n{n}", "config": {"cluster_size": size}} for n, size in enumerate((3, 3, 5, None), 1)]
     assert sizes_differ([*answers[:2], {"error": "down"}]) is None
     assert "3 at n1, n2; 5 at n3; not set at n4." in sizes_differ(answers)

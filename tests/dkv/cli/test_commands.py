@@ -44,7 +44,9 @@ def refuse(node: Any, status: int, code: str, outcome: str = "not_applied", **mo
         (["transfer", "n4"], "ok, leadership was transferred\n", {"val": "v", "revision": 7, "found": True}),
     ],
 )
-def test_text_and_json(node: Any, args: list[str], text: str, document: Any) -> None:
+def test_commands_print_text_by_default_and_json_with_the_output_option(
+    node: Any, args: list[str], text: str, document: Any
+) -> None:
     plain = run(*args, "-n", node.address)
     assert (plain.exit_code, plain.stdout, plain.stderr) == (0, text, "")
     as_json = run(*args, "-o", "json", env={"DKV_NODES": f"{node.address},{node.address}"})
@@ -63,7 +65,7 @@ def test_set_still_refuses_a_mistyped_flag(node: Any, words: str) -> None:
 
 
 @pytest.mark.parametrize("may_read", [True, False])
-def test_incr_shows_the_value_that_is_no_integer(node: Any, may_read: bool) -> None:
+def test_incr_on_a_non_integer_shows_the_value_if_the_caller_may_read_it(node: Any, may_read: bool) -> None:
     refuse(node, 409, "NOT_AN_INTEGER")
     refusal = node.script[0]
     if may_read:
@@ -77,7 +79,7 @@ def test_incr_shows_the_value_that_is_no_integer(node: Any, may_read: bool) -> N
     assert (r"'41\n'" in result.stderr) == may_read
 
 
-def test_leave_asks_the_node_itself(node: Any) -> None:
+def test_leave_sends_the_request_to_the_named_node_and_fails_for_an_unknown_name(node: Any) -> None:
     script(node, nodes=[{"name": "n4", "rest": node.address}])
     left = run("leave", "n4", "-n", node.address)
     assert (left.exit_code, left.stdout) == (0, "ok, n4 leaves\n")
@@ -89,7 +91,7 @@ def test_leave_asks_the_node_itself(node: Any) -> None:
     assert "No node is called 'n9'; nothing was changed" in stranger.stderr
 
 
-def test_value_from_standard_input(node: Any) -> None:
+def test_set_reads_the_value_from_stdin_and_refuses_an_oversized_one(node: Any) -> None:
     assert run("set", "k", "-", "-n", node.address, input="two\nlines\n").exit_code == 0
     assert node.seen[0].command["val"] == "two\nlines\n"
     script(node, value_bytes_max=1500000)
@@ -99,7 +101,7 @@ def test_value_from_standard_input(node: Any) -> None:
     assert [seen.path for seen in node.seen[1:]] == ["/status"]
 
 
-def test_missing_key(node: Any) -> None:
+def test_get_of_a_missing_key_exits_with_1_and_delete_exits_with_0(node: Any) -> None:
     refuse(node, 404, "KEY_NOT_FOUND")
     got = run("get", "k", "-n", node.address)
     assert (got.exit_code, got.stdout) == (1, "")
@@ -119,7 +121,9 @@ def test_missing_key(node: Any) -> None:
         (507, "NO_SPACE", "not_applied", 1),
     ],
 )
-def test_exit_codes(node: Any, status: int, code: str, outcome: str, exit_code: int) -> None:
+def test_a_server_error_gives_its_exit_code_and_a_one_line_message(
+    node: Any, status: int, code: str, outcome: str, exit_code: int
+) -> None:
     refuse(node, status, code, outcome)
     result = run("set", "k", "v", "-n", node.address, "--timeout", "2")
     assert (result.exit_code, result.stdout) == (exit_code, "")
@@ -128,7 +132,7 @@ def test_exit_codes(node: Any, status: int, code: str, outcome: str, exit_code: 
     assert result.stderr.count("\n") == 1
 
 
-def test_nobody_there(dead_address: str) -> None:
+def test_an_unreachable_node_gives_exit_code_4(dead_address: str) -> None:
     result = run("get", "k", "-n", dead_address, "--timeout", "0.2")
     assert (result.exit_code, result.stdout) == (4, "")
     assert f"{dead_address} cannot be reached" in result.stderr
@@ -145,7 +149,7 @@ def test_nobody_there(dead_address: str) -> None:
         ["set", "k", "v", "--cas", str(10**30)],
     ],
 )
-def test_wrong_usage(args: list[str]) -> None:
+def test_a_usage_error_gives_exit_code_2(args: list[str]) -> None:
     result = run(*args)
     assert result.exit_code == 2
     assert "Error: " in result.stderr
@@ -153,7 +157,7 @@ def test_wrong_usage(args: list[str]) -> None:
 
 @pytest.mark.parametrize("number", ["0", "-1", "nan", "inf", "-inf", "1e400", "1e12", "soon", ""])
 @pytest.mark.parametrize("option", ["--timeout", "--ttl"])
-def test_times_are_finite_and_in_their_range(option: str, number: str) -> None:
+def test_time_options_refuse_non_finite_and_out_of_range_values(option: str, number: str) -> None:
     result = run("set", "k", "v", option, number)
     assert result.exit_code == 2
     assert f"Invalid value for '{option}': '{number}' is not a number of seconds above 0, at most " in result.stderr
@@ -163,7 +167,7 @@ def test_times_are_finite_and_in_their_range(option: str, number: str) -> None:
     "written",
     ["{}", "{},", " {} , {}\r\n", "\ufeff{}", "http://{}/", '"{}"', "'{}', '{}'", "{} {}", "{};{}", "{}\r\n{}\r\n"],
 )
-def test_nodes_as_people_write_them_into_the_environment(node: Any, written: str) -> None:
+def test_dkv_nodes_accepts_common_ways_of_writing_an_address_list(node: Any, written: str) -> None:
     result = run("get", "k", env={"DKV_NODES": written.replace("{}", node.address)})
     assert (result.exit_code, result.stdout, result.stderr) == (0, "v", "")
 
@@ -178,7 +182,7 @@ def test_nodes_as_people_write_them_into_the_environment(node: Any, written: str
         ("n1:30001\x1b[2J", r"\x1b[2J"),
     ],
 )
-def test_what_is_wrong_in_the_environment_is_told_with_its_name(written: str, cause: str) -> None:
+def test_an_invalid_address_in_dkv_nodes_gives_an_error_that_names_the_variable(written: str, cause: str) -> None:
     result = run("get", "k", env={"DKV_NODES": written})
     assert result.exit_code == 2
     assert "the environment variable DKV_NODES" in result.stderr
@@ -187,7 +191,7 @@ def test_what_is_wrong_in_the_environment_is_told_with_its_name(written: str, ca
     assert "DKV_NODES" not in run("get", "k", "-n", written, env={"DKV_NODES": "n1:1"}).stderr
 
 
-def test_status_asks_each_node_and_tells_of_the_dead(node: Any, dead_address: str) -> None:
+def test_status_queries_each_node_and_reports_unreachable_ones(node: Any, dead_address: str) -> None:
     script(node, id="n1", role="leader", term=3, peers=[{"id": "n2"}], applied_index=12)
     result = run("status", "-n", f"{node.address},{dead_address}")
     assert result.exit_code == 0
@@ -201,7 +205,7 @@ def test_status_asks_each_node_and_tells_of_the_dead(node: Any, dead_address: st
     assert document[0]["peers"] == [{"id": "n2"}]
 
 
-def test_tables_line_up(node: Any) -> None:
+def test_table_columns_are_aligned(node: Any) -> None:
     first = {"name": "n1", "rest": "127.0.0.1:1", "voter": True}
     second = {"name": "longer", "rest": "[::1]:22222", "voter": False}
     script(node, cluster="c", nodes=[first, second])
@@ -239,7 +243,7 @@ def test_status_counts_the_members_of_gossip(node: Any) -> None:
     assert "4 alive, 1 failed" in lines[2]
 
 
-def test_leader(node: Any) -> None:
+def test_the_leader_command_prints_the_leaders_id_and_address(node: Any) -> None:
     script(node, id="n2", rest="127.0.0.1:30002")
     result = run("leader", "-n", node.address)
     assert result.exit_code == 0
@@ -247,7 +251,7 @@ def test_leader(node: Any) -> None:
 
 
 @pytest.mark.parametrize("command", [*key_commands(), *cluster_commands()], ids=lambda command: str(command.name))
-def test_help_teaches(command: click.Command) -> None:
+def test_each_commands_help_has_an_example_the_nodes_variable_and_exit_codes(command: click.Command) -> None:
     result = run(str(command.name), "--help")
     assert result.exit_code == 0
     assert "Example" in result.stdout
@@ -270,7 +274,9 @@ def dkv(node: Any, *args: str, **more: Any) -> subprocess.CompletedProcess[bytes
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [WILD, "", "\n", "no end", "\ufeffmarked\r\n"])
-def test_a_value_survives_a_file(node: Any, tmp_path: Path, value: str) -> None:
+def test_a_value_round_trips_unchanged_through_redirected_stdout_and_stdin(
+    node: Any, tmp_path: Path, value: str
+) -> None:
     script(node, val=value, revision=7, found=True)
     path = tmp_path / "value"
     with path.open("wb") as file:
@@ -283,7 +289,7 @@ def test_a_value_survives_a_file(node: Any, tmp_path: Path, value: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1"])
-def test_json_says_the_same_in_any_encoding(node: Any, encoding: str) -> None:
+def test_json_output_preserves_a_value_in_any_stdout_encoding(node: Any, encoding: str) -> None:
     script(node, val=WILD, revision=7, found=True)
     told = dkv(node, "get", "k", "-o", "json", env={"PYTHONIOENCODING": encoding}).stdout
     assert json.loads(told.decode(encoding))["val"] == WILD
@@ -294,7 +300,7 @@ def test_json_says_the_same_in_any_encoding(node: Any, encoding: str) -> None:
 @pytest.mark.parametrize(
     "command", [["get", "k"], ["get", "k", "-o", "json"], ["set", "k", "v"], ["nodes"], ["status"]]
 )
-def test_an_answer_that_cannot_be_written_is_no_success(node: Any, command: list[str]) -> None:
+def test_a_failure_to_write_the_result_to_stdout_gives_exit_code_5(node: Any, command: list[str]) -> None:
     script(node, val="v" * 100, revision=7, found=True, members=[{"id": "n1"}])
     with Path("/dev/full").open("wb") as full:
         done = dkv(node, *command, stdout=full)
@@ -305,7 +311,7 @@ def test_an_answer_that_cannot_be_written_is_no_success(node: Any, command: list
 
 
 @pytest.mark.slow
-def test_a_reader_that_has_enough_is_no_trouble(node: Any) -> None:
+def test_a_closed_output_pipe_gives_exit_code_5_without_a_message(node: Any) -> None:
     script(node, val="line\n" * 100_000, revision=7, found=True)
     reading, writing = os.pipe()
     os.close(reading)
@@ -315,7 +321,7 @@ def test_a_reader_that_has_enough_is_no_trouble(node: Any) -> None:
 
 
 @pytest.mark.slow
-def test_closed_and_unreadable_streams(node: Any) -> None:
+def test_a_closed_or_unreadable_standard_stream_gives_an_error_message_and_exit_code(node: Any) -> None:
     shell = 'exec "$0" -m dkv "$@"'
     for redirection, args, code, words in (
         (">&-", ("get", "k"), 5, "it is closed"),
@@ -331,7 +337,7 @@ def test_closed_and_unreadable_streams(node: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_an_interrupted_change_may_have_happened(node: Any) -> None:
+def test_ctrl_c_during_a_write_exits_with_3_and_says_it_may_have_taken_effect(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "set", "k", "v", "--timeout", "60", "-n", node.address]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -343,7 +349,7 @@ def test_an_interrupted_change_may_have_happened(node: Any) -> None:
 
 
 @pytest.mark.real_starts
-def test_an_interrupted_read_ends_as_shells_expect(node: Any) -> None:
+def test_ctrl_c_during_a_read_exits_with_130(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "get", "k", "--timeout", "60", "-n", node.address]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -355,7 +361,7 @@ def test_an_interrupted_read_ends_as_shells_expect(node: Any) -> None:
 
 @pytest.mark.parametrize("words", ["--help", "--version", "get --help", "serve --help"])
 @pytest.mark.slow
-def test_help_that_cannot_be_written_is_told_in_one_line(words: str) -> None:
+def test_a_failure_to_write_help_to_stdout_is_reported_in_one_line(words: str) -> None:
     with Path("/dev/full").open("wb") as full:
         command = [sys.executable, "-m", "dkv", *words.split()]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)
@@ -378,7 +384,7 @@ def on_screen(node: Any, *args: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_a_value_on_screen_is_text(node: Any) -> None:
+def test_control_characters_in_a_value_are_escaped_on_a_terminal(node: Any) -> None:
     script(node, val=WILD, revision=7, found=True)
     assert on_screen(node, "get", "k") == [
         r"\x1b[31mred\x1b[0m \x07\x9b\u202eturned \u200bé 日本 👨‍👩‍👧\r",
@@ -418,23 +424,23 @@ def test_a_table_on_a_narrow_screen_keeps_addresses_whole_and_lines_up(node: Any
     ("room", "shown", "gap"),
     [(60, "node id pid keys new", 3), (56, "node id pid keys new", 2), (49, "node id keys new", 3), (30, "node id", 3)],
 )
-def test_columns_that_fit(room: int, shown: str, gap: int) -> None:
+def test_fit_chooses_the_table_columns_and_gap_for_the_available_width(room: int, shown: str, gap: int) -> None:
     widths = {"node": 20, "id": 2, "pid": 7, "keys": 4, "new": 14}
     assert fit(widths, room) == (shown.split(), gap)
     assert fit({"node": 100, "rest": 100}, room) == (["node", "rest"], 1), "whole, though it runs over"
 
 
-def test_errors_of_nodes_are_text(node: Any) -> None:
+def test_control_characters_in_a_nodes_error_message_are_escaped(node: Any) -> None:
     script(node, 400, error="No \x1b]0;title\x07\u202e.\nreally", code="BAD_REQUEST", outcome="not_applied")
     result = run("get", "k", "-n", node.address)
     assert result.stderr.startswith(r"dkv: No \x1b]0;title\x07\u202e.\nreally (node ")
 
 
-def test_visible() -> None:
+def test_visible_escapes_control_characters_and_keeps_printable_unicode() -> None:
     assert visible("é 日本 👨‍👩‍👧 نمی‌خواهم\t\x7f\u2066\ufeff") == "é 日本 👨‍👩‍👧 نمی‌خواهم" + r"\t\x7f\u2066\ufeff"
 
 
-def test_bytes_go_in_and_come_out_as_they_are(node: Any) -> None:
+def test_set_and_get_pass_binary_values_unchanged(node: Any) -> None:
     assert run("set", "k", "-", "-n", node.address, input=b"\xff\0\n").exit_code == 0
     assert (node.seen[0].command["val"], node.seen[0].command["encoding"]) == ("/wAK", "base64")
     told = {"val": "/wAK", "revision": 7, "encoding": "base64", "type": "bytes", "created": 3, "ttl": 1.5}

@@ -68,7 +68,7 @@ def run(cluster, keys, *, keep=False, first=1):
 
 @pytest.mark.parametrize("keep", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
+def test_a_key_on_several_lines_ends_with_the_right_value_after_a_resumed_import(seed, keep):
     keys = random.Random(seed).choices("abcdefghijklmnopqrst", k=60)
     lines = [(key, str(number)) for number, key in enumerate(keys, 1)]
     wanted = dict(reversed(lines) if keep else lines)
@@ -90,7 +90,7 @@ def test_batches_without_a_key_in_common_are_in_flight_together():
     assert run(cluster, "abcdefghij").stored == 10
 
 
-def test_nothing_is_stored_behind_a_line_that_is_refused():
+def test_no_line_after_a_refused_line_is_stored():
     with pytest.raises(BadRequest) as raised:
         run(cluster := Cluster(0), [*"abcde", "", *"ghijkl"])
     assert raised.value.message.startswith("Line 6 is refused: No. The lines before 6 are stored; continue")
@@ -109,12 +109,12 @@ SPLIT, TXN = "/?atomic=false", "/v1/txn?replies=false"
         ("abcd", False, True, ["/", "/"]),
     ],
 )
-def test_a_batch_is_sent_in_the_cheapest_way_that_fits_it(keys, is_sharded, keep, paths):
+def test_each_import_batch_uses_the_cheapest_endpoint_that_suits_it(keys, is_sharded, keep, paths):
     assert run(cluster := Cluster(0, is_sharded=is_sharded), keys, keep=keep).stored == len(keys)
     assert cluster.paths == paths
 
 
-def test_what_may_still_take_effect_is_not_sent_again_under_another_id():
+def test_a_batch_with_an_unknown_outcome_is_not_resent_under_another_id():
     cluster = Cluster(0, refusal=UnknownOutcome("Who knows."))
     with pytest.raises(UnknownOutcome) as raised:
         run(cluster, "abcd")
@@ -122,7 +122,7 @@ def test_what_may_still_take_effect_is_not_sent_again_under_another_id():
     assert cluster.paths == ["/", TXN]
 
 
-def test_a_batch_is_hedged_by_the_speed_of_the_one_before(monkeypatch):
+def test_the_hedge_delay_of_a_batch_follows_the_duration_of_the_previous_batch(monkeypatch):
     monkeypatch.setattr(importer, "time", SimpleNamespace(monotonic=lambda: clock.now))
     clock = SimpleNamespace(now=0.0)
     durations_s = iter([0.1, 4.0, 0.1])
@@ -145,7 +145,7 @@ def test_a_batch_is_hedged_by_the_speed_of_the_one_before(monkeypatch):
 @pytest.mark.parametrize(
     ("lines", "line_bytes", "is_atomic"), [(1000, 80, True), (1001, 80, False), (512, 2048, True), (513, 2048, False)]
 )
-def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_bytes, is_atomic):
+def test_a_file_that_fits_into_one_batch_is_imported_in_one_transaction(monkeypatch, lines, line_bytes, is_atomic):
     monkeypatch.undo()
     text = "".join(json.dumps({"key": str(key), "val": ""}).ljust(line_bytes - 1) + "\n" for key in range(lines))
     cluster = Cluster(0)
@@ -155,7 +155,7 @@ def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_b
     assert (cluster.sizes == [1, lines]) == is_atomic  # The probe for the leader comes first.
 
 
-def test_a_large_whole_file_follows_a_probe_and_asks_for_no_replies():
+def test_a_large_single_batch_file_is_sent_as_a_transaction_after_a_leader_probe():
     cluster = Cluster(0)
     lines = "".join(json.dumps({"key": key, "val": "v" * 20_000}) + "\n" for key in "ab")
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(f"{lines}\n".encode())))

@@ -42,7 +42,7 @@ def reached(*words: str, **env: str):
     return seen[0].nodes, seen[0].token, seen[0].tls
 
 
-def test_the_cluster_beside_it_is_used_with_its_credentials(run_dir, tmp_path, monkeypatch):
+def test_the_cli_uses_the_addresses_and_credentials_in_the_local_run_directory(run_dir, tmp_path, monkeypatch):
     assert ports.DEFAULT_ADDRESS == commands.DEFAULT_NODES
     found = (OWN, run_dir.root_token.read_text().strip(), str(run_dir.authority))
     assert reached() == found
@@ -55,7 +55,7 @@ def test_the_cluster_is_found_after_n1_has_left(run_dir):
     assert reached() == (OWN[1:], run_dir.root_token.read_text().strip(), str(run_dir.authority))
 
 
-def test_given_nodes_get_no_credentials_and_given_credentials_win(run_dir, tmp_path):
+def test_explicit_nodes_get_no_local_credentials_and_explicit_credentials_take_priority(run_dir, tmp_path):
     assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
     assert reached(DKV_NODES="127.0.0.1:1") == (["127.0.0.1:1"], None, None)
     (tmp_path / "mine").write_text("my-own-token-0123456789-0123456789-01234")
@@ -75,12 +75,12 @@ def test_given_nodes_get_no_credentials_and_given_credentials_win(run_dir, tmp_p
     ],
     ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd", "on other ports"],
 )
-def test_any_other_directory_is_left_alone(run_dir, monkeypatch, spoil):
+def test_an_unsuitable_run_directory_is_ignored_in_favour_of_the_defaults(run_dir, monkeypatch, spoil):
     spoil(run_dir, monkeypatch)
     assert reached() == DEFAULT
 
 
-def test_a_cluster_on_other_ports_is_named_in_the_error(run_dir):
+def test_the_unreachable_error_suggests_dkv_nodes_for_a_local_cluster_on_other_ports(run_dir):
     def fail(options):
         raise Unreachable("No node answered.")
 
@@ -89,7 +89,7 @@ def test_a_cluster_on_other_ports_is_named_in_the_error(run_dir):
     assert "`export DKV_NODES=127.0.0.1:30101,127.0.0.1:30102`" in CliRunner().invoke(command).stderr
 
 
-def test_status_names_a_cluster_on_other_ports_too(run_dir, monkeypatch):
+def test_status_suggests_dkv_nodes_for_a_local_cluster_on_other_ports(run_dir, monkeypatch):
     def fail(*_):
         raise Unreachable("No node answered.")
 

@@ -40,25 +40,25 @@ def refusal(status: int, code: str) -> Answer:
     return Answer(status, {"error": "No.", "code": code, "outcome": "not_applied", "retry_after_s": 30})
 
 
-def test_each_error_has_its_code() -> None:
+def test_each_error_class_maps_to_its_exit_code() -> None:
     codes = {code: exit_code(kind("")) for code, kind in ERRORS.items()}
     assert codes == dict.fromkeys(ERRORS, 1) | dict.fromkeys(OUTAGES, 4) | {"UNKNOWN_OUTCOME": 3}
     assert exit_code(ClusterReplaced("")) == exit_code(MembershipRefused("", retryable=True)) == 1
 
 
 @pytest.mark.parametrize("arguments", ANSWERING + OTHERS, ids=" ".join)
-def test_no_leader_is_no_answer(node: Any, arguments: list[str]) -> None:
+def test_no_leader_exits_as_an_outage_and_forbidden_exits_as_a_refusal(node: Any, arguments: list[str]) -> None:
     assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
     assert code_of(node, arguments, refusal(507, "NO_SPACE")) == (4 if arguments in ANSWERING else 1)
     assert code_of(node, arguments, refusal(403, "FORBIDDEN")) == 1
 
 
-def test_a_lock_that_cannot_be_asked_for_is_not_somebody_elses(node: Any) -> None:
+def test_lock_exits_with_4_in_an_outage_and_with_1_if_the_lock_is_held(node: Any) -> None:
     arguments = ["lock", "jobs", "--wait", "0"]
     assert code_of(node, arguments, refusal(503, "NO_LEADER")) == 4
     assert code_of(node, arguments, refusal(507, "NO_SPACE")) == 4
     assert code_of(node, arguments, refusal(409, "LOCKED")) == 1
 
 
-def test_a_proxy_without_a_node_behind_it_is_an_outage(node: Any) -> None:
+def test_a_502_from_a_proxy_exits_as_an_outage(node: Any) -> None:
     assert code_of(node, ["get", "k", "--timeout", "0.3"], Answer(502, b"<html>Bad Gateway</html>")) == 4

@@ -21,7 +21,7 @@ def run(words, node):
 
 @pytest.mark.parametrize("ours", ["nightly", "--ttl 5 nightly --no-color", "nightly --label -- --wait=1"])
 @pytest.mark.parametrize("theirs", ["./dump -h db1", "helm upgrade --wait --atomic", "git log -- file", "ls --help"])
-def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_its_words(node, ours, theirs):
+def test_lock_refuses_a_command_with_options_and_suggests_the_form_with_two_dashes(node, ours, theirs):
     result = run(f"lock {ours} {theirs}", node)
     assert (result.exit_code, node.seen) == (2, [])
     assert result.stderr.endswith(f"dkv lock {ours} -- {theirs}\n")
@@ -36,7 +36,7 @@ def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_it
         ("./job -n db:1 -- --ttl 5", "-n db:1 -- ./job -- --ttl 5"),
     ],
 )
-def test_lock_advises_no_line_that_hands_its_own_option_to_the_command(node, typed, advised):
+def test_the_command_line_suggested_by_lock_keeps_its_own_options_before_the_two_dashes(node, typed, advised):
     result = run(f"lock a {typed}", node)
     assert (result.exit_code, node.seen) == (2, [])
     assert result.stderr.endswith(f"dkv lock a {advised}\n")
@@ -56,14 +56,14 @@ def command_in(words):
         ("a --ttl 5 ./job -- --ttl 9 -- -h", "./job --ttl 9 -- -h"),
     ],
 )
-def test_lock_runs_a_command_that_is_beyond_doubt(words, command):
+def test_lock_accepts_an_unambiguous_command(words, command):
     assert command_in(words) == command
 
 
 @pytest.mark.parametrize(
     "words", ["set flag -h", "set -h on", "set flag --help", "set -5 -hh", "lock -h ./dump", "lock -h -- ls"]
 )
-def test_help_in_the_place_of_an_argument_is_a_usage_error(node, words):
+def test_a_help_flag_in_the_position_of_an_argument_is_a_usage_error(node, words):
     result = run(words, node)
     assert (result.exit_code, result.stdout, node.seen) == (2, "", [])
     assert "must follow --" in result.stderr
@@ -72,7 +72,7 @@ def test_help_in_the_place_of_an_argument_is_a_usage_error(node, words):
 @pytest.mark.parametrize(
     "words", ["set -h", "set --ttl 5 --help", "lock -h", "status -h", "get k -h", "set k v --help", "lock a --help"]
 )
-def test_help_that_is_beyond_doubt_is_printed(node, words):
+def test_an_unambiguous_help_flag_prints_the_usage(node, words):
     result = run(words, node)
     assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
 

@@ -40,7 +40,7 @@ def survivor(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_killed_recovery_leaves_one_cluster_whole_and_can_be_repeated(survivor):
+def test_a_killed_recovery_leaves_the_old_or_new_cluster_intact_and_can_be_repeated(survivor):
     old, clusters = look(survivor), set()
     assert old[2].value == "1"
     for copy in after_kills(survivor, "recover", "--yes"):
@@ -55,7 +55,7 @@ def test_a_killed_recovery_leaves_one_cluster_whole_and_can_be_repeated(survivor
 
 
 @pytest.mark.slow
-def test_a_killed_restore_never_leaves_a_part_of_the_data(tmp_path):
+def test_a_killed_restore_never_leaves_a_directory_that_starts_with_partial_data(tmp_path):
     outcomes = set()
     for copy in after_kills(tmp_path / "n1", "restore", NEWEST):
         try:
@@ -65,7 +65,7 @@ def test_a_killed_restore_never_leaves_a_part_of_the_data(tmp_path):
     assert outcomes == {(), "refuses", look(tmp_path / "n1")}
 
 
-def test_recover_says_first_what_may_be_lost_and_does_nothing_unasked(survivor):
+def test_recover_warns_about_data_loss_and_changes_nothing_without_yes(survivor):
     before = contents(survivor)
     told = dkv("recover", "--data-dir", survivor, "--dry-run").stdout
     assert "are lost" in told
@@ -75,7 +75,7 @@ def test_recover_says_first_what_may_be_lost_and_does_nothing_unasked(survivor):
     assert contents(survivor) == before
 
 
-def test_what_is_no_whole_data_directory_is_refused(survivor, tmp_path):
+def test_recover_refuses_a_missing_or_damaged_data_directory_and_changes_nothing(survivor, tmp_path):
     assert "not a data directory" in dkv("recover", "--data-dir", tmp_path / "absent", "--yes", code=1).stderr
     assert not (tmp_path / "absent").exists()
     for path in (*survivor.glob("checkpoint-*"), survivor / "log.db"):
@@ -88,7 +88,7 @@ def test_what_is_no_whole_data_directory_is_refused(survivor, tmp_path):
 
 @pytest.mark.parametrize("place", [0, 9, 30, 500, -100, -1])
 @pytest.mark.parametrize("file", sorted(NEWEST.parent.glob("*.backup")), ids=lambda path: path.name)
-def test_a_cut_or_changed_backup_leaves_nothing(file, place, tmp_path):
+def test_restoring_a_truncated_or_corrupt_backup_fails_and_leaves_no_files(file, place, tmp_path):
     data = bytearray(file.read_bytes())
     data[place] ^= 1
     for bad in (data, data[:place]):
@@ -98,7 +98,7 @@ def test_a_cut_or_changed_backup_leaves_nothing(file, place, tmp_path):
         assert os.listdir(tmp_path) == ["bad"]
 
 
-def test_a_full_disk_leaves_nothing(survivor, tmp_path, monkeypatch):
+def test_restore_and_recover_on_a_full_disk_fail_and_leave_no_new_files(survivor, tmp_path, monkeypatch):
     def full(fd, data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -109,7 +109,7 @@ def test_a_full_disk_leaves_nothing(survivor, tmp_path, monkeypatch):
     assert (os.listdir(tmp_path), contents(tmp_path)) == (["n1"], before)
 
 
-def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_path, monkeypatch):
+def test_restore_accepts_a_fresh_volume_and_refuses_a_directory_with_data(survivor, tmp_path, monkeypatch):
     before = contents(survivor)
     assert "not empty" in dkv("restore", NEWEST, "--data-dir", survivor, code=1).stderr
     assert contents(survivor) == before
@@ -121,14 +121,14 @@ def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_p
     assert "newer dkv" in dkv("restore", NEWEST, "--data-dir", tmp_path / "a", code=1).stderr
 
 
-def test_revisions_rise_whatever_the_clock_says():
+def test_the_first_revision_after_a_restore_exceeds_the_backups_for_any_clock_value():
     revisions = [first_revision(7, age_ms, 0) for age_ms in (-86_400_000, 1000, 10**15)]
     assert 7 + REVISION_GAP == revisions[0] < revisions[1] < revisions[2]
     with pytest.raises(StartupError, match="too high"):
         first_revision(FIRST_REVISION_MAX, 0, 0)
 
 
-def test_a_copy_goes_on_with_deletions_times_to_live_and_tokens():
+def test_a_restored_state_continues_prefix_deletions_ttls_and_lock_tokens():
     machine = KeyValue()
     batches = (
         [Command(Op.SET, features.KEY, "2"), Command(Op.SET, "\0member/n1", "x")],
@@ -149,7 +149,7 @@ def test_a_copy_goes_on_with_deletions_times_to_live_and_tokens():
 
 
 @pytest.mark.parametrize("first", ["0123456789abcdef", "01a2aa4dd14338ebbea7"])
-def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
+def test_only_a_recovered_cluster_id_replaces_others_and_only_its_own_ancestors(first):
     line = [first]
     for _ in range(identities.REPLACED_MAX):
         line.append(identities.recovering("n1", line[-1], 1).cluster)
@@ -174,12 +174,12 @@ def test_only_a_recovery_replaces_and_only_its_own_forebears(first):
         ("abc", {"b": Sign.OTHER_CLUSTER}, "another cluster"),
     ],
 )
-def test_a_recovery_that_looks_like_a_mistake(voters, signs, said):
+def test_a_recovery_that_looks_like_a_mistake_gets_the_matching_objection(voters, signs, said):
     assert objection("a", [tuple(group) for group in voters.split()], signs).split()[:2] == said.split()
 
 
 @pytest.mark.parametrize("file", sorted(NEWEST.parent.glob("*.backup")), ids=lambda path: path.name)
-def test_each_format_is_restored_from_standard_input(file, tmp_path):
+def test_each_backup_format_can_be_restored_from_standard_input(file, tmp_path):
     data = file.read_bytes()
     dkv("restore", "-", tmp_path, "--data-dir", tmp_path / "piped", stdin=data, code=2)
     assert "cut short" in dkv("restore", "-", "--data-dir", tmp_path / "piped", stdin=data[:-1], code=1).stderr

@@ -116,7 +116,7 @@ def restored(*sources, lacking=""):
 
 
 @pytest.mark.parametrize("file_format", [1, FORMAT_MAX, 4, 5, segments.FORMAT])
-def test_damage_in_what_the_checkpoint_covers_needs_no_partial(file_format, tmp_path):
+def test_log_damage_covered_by_the_checkpoint_is_restored_without_the_partial_flag(file_format, tmp_path):
     directory = make(tmp_path / "n1", file_format)
     empty_wal(directory)
     (directory / "lock").unlink(missing_ok=True)
@@ -149,7 +149,7 @@ def test_the_state_ends_before_a_hole_and_revisions_go_on_above_all(file_format,
     assert state_of(directory) == last
 
 
-def test_the_journal_is_read_though_no_manifest_is_left(tmp_path):
+def test_the_journal_reveals_missing_entries_even_if_every_manifest_is_damaged(tmp_path):
     directory = make(tmp_path / "n1", 5)
     for path in directory.glob("segment-*"):
         change(path, with_bit_flipped, 10, 0)
@@ -165,7 +165,7 @@ def test_an_unproven_end_counts_the_age_from_the_oldest_file(tmp_path):
     assert told["revision"] >= IN_SEGMENTS + REVISION_GAP + 86_400_000
 
 
-def test_a_damaged_checkpoint_shows_an_index_by_its_name(tmp_path):
+def test_the_index_in_a_damaged_checkpoints_file_name_raises_the_restored_revision(tmp_path):
     directory = make(tmp_path / "n1")
     (directory / f"checkpoint-1-{5 * REVISION_GAP}").write_bytes(b"cut")
     assert restored(directory)["revision"] >= 6 * REVISION_GAP
@@ -184,7 +184,7 @@ def test_commits_that_sqlite_drops_are_noticed_unless_a_crash_explains_it(frame,
     assert any("log.db-wal" in each["what"] for each in told["damage"]) == is_noticed
 
 
-def test_a_block_that_cannot_be_read_costs_one_copy(tmp_path, monkeypatch):
+def test_an_unreadable_journal_block_loses_no_entries_in_restore_or_recover(tmp_path, monkeypatch):
     def read_at(self, offset, size_bytes):
         if self._file.name == str(directory / "journal") and offset <= 3 * BLOCK_BYTES < offset + size_bytes:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -222,7 +222,7 @@ def test_a_log_that_has_replaced_the_nodes_own_is_refused(file_format, names, sa
     assert said in dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr
 
 
-def test_a_closed_replica_is_left_behind_by_a_recovery(tmp_path):
+def test_recovery_discards_the_files_of_a_closed_replica(tmp_path):
     directory = make(tmp_path / "n1")
     with closing(Storage(directory)) as storage:
         storage.found_group(2, VOTERS[:1])  # As a start has emptied it, when its log was damaged.
@@ -243,7 +243,7 @@ def test_records_from_before_a_recovery_are_never_used(tmp_path):
         assert (list(found.choices), found.keys) == ([1], LAST - 1)
 
 
-def test_survivors_fill_each_others_holes(tmp_path):
+def test_several_damaged_directories_fill_each_others_log_gaps(tmp_path):
     first, second = make(tmp_path / "n1"), make(tmp_path / "n2")
     spoil(first, 15)
     spoil(second, 25)
@@ -253,7 +253,7 @@ def test_survivors_fill_each_others_holes(tmp_path):
     assert state_of(second) == LAST
 
 
-def test_a_lost_end_matters_unless_whole_logs_are_a_majority(tmp_path):
+def test_a_lost_log_end_is_reported_unless_a_majority_of_the_logs_are_complete(tmp_path):
     first, second, third = (make(tmp_path / name) for name in ("n1", "n2", "n3"))
     (first / "journal").unlink()
     assert restored(first, second, lacking="from 31 on may be missing")["last"] == LAST
@@ -287,7 +287,7 @@ def test_a_folder_that_was_set_aside_is_read_and_its_state_comes_last(tmp_path):
     assert answer("restore", folder, healthy, "--data-dir", tmp_path / "both", "--partial")["keys"] == LAST - 1
 
 
-def test_no_node_starts_while_its_directory_is_read_and_the_other_way_round(tmp_path):
+def test_a_running_node_and_a_restore_exclude_each_other_from_a_data_directory(tmp_path):
     directory = make(tmp_path / "n1")
     with survivors_in([directory], lambda *told: None), pytest.raises(StartupError, match="in use"):
         DirectoryLock(directory)
@@ -312,7 +312,7 @@ def test_a_killed_recovery_of_a_damaged_directory_can_be_repeated(file_format, t
 @pytest.mark.parametrize("name", ["level-3", "level-5-sharded"])
 @pytest.mark.parametrize("group", [1, 2])
 @pytest.mark.slow
-def test_a_sharded_cluster_keeps_the_groups_that_are_whole(name, group, tmp_path):
+def test_a_partial_restore_of_a_sharded_cluster_keeps_the_undamaged_groups(name, group, tmp_path):
     unpack(KEPT / f"{name}.tar.xz", tmp_path)
     whole = answer("restore", tmp_path / "n1", "--data-dir", tmp_path / "whole")
     (checkpoint,) = (tmp_path / "n1").glob(f"checkpoint-{group}-*")

@@ -17,7 +17,7 @@ from dkv.errors import NoLeader, Timeout
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
-def test_a_failed_check_counts_only_without_progress(monkeypatch):
+def test_a_failed_liveness_check_ends_a_request_only_if_it_makes_no_progress(monkeypatch):
     sizes = [2 * slow_requests.PROGRESS_BYTES_MIN, 100]
     with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
         exchanges = []
@@ -48,7 +48,7 @@ def test_a_failed_check_counts_only_without_progress(monkeypatch):
         pytest.param({"slots": 0}, "ade", False, id="no keys"),
     ],
 )
-def test_the_check_covers_every_group(group, reached, gives_up):
+def test_the_liveness_check_detects_a_leaderless_shard_group(group, reached, gives_up):
     replies = {
         "/leader": {"id": "d"},
         "/v1/shards": {"groups": [{"id": 2, "slots": 9, "leader": None, "replicas": list("abc")} | group]},
@@ -59,7 +59,7 @@ def test_the_check_covers_every_group(group, reached, gives_up):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
-def test_a_retry_is_no_progress(monkeypatch):
+def test_bytes_sent_by_a_retry_do_not_count_as_progress(monkeypatch):
     retry = Request("POST", "/", body=bytes(2 * slow_requests.PROGRESS_BYTES_MIN))
     with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
         exchanges = []

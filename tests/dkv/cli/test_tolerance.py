@@ -19,7 +19,9 @@ from dkv.cli.tolerance import tolerance
         ("cde", [], "a does not reach c, d, e: no majority is left"),
     ],
 )
-def test_the_weakest_group_says_what_can_be_lost(lost: str, replicas: list[str], told: str) -> None:
+def test_the_weakest_group_determines_how_many_nodes_the_cluster_can_lose(
+    lost: str, replicas: list[str], told: str
+) -> None:
     nodes = {"node": "a", "voters": "abcde", "members": [{"id": id, "reachable": id not in lost} for id in "abcde"]}
     assert tolerance(nodes, {"groups": [{"id": id, "replicas": each} for id, each in enumerate(replicas, 2)]}) == told
 
@@ -74,7 +76,7 @@ def sentence(voters, down_links, *, silent="", dead="", behind="", replicas=None
         ("abc", ["bc"], {"behind": "b"}, "the link between b and c is down, and b is falling behind", "no more nodes"),
     ],
 )
-def test_links_count_in_both_directions(voters, links, more, losses, count):
+def test_a_link_reported_down_in_either_direction_lowers_the_fault_tolerance(voters, links, more, losses, count):
     assert sentence(voters, links, **more) == f"{losses}: the cluster can lose {count}"
 
 
@@ -82,12 +84,12 @@ def test_a_cut_between_the_last_two_replicas_leaves_no_majority():
     assert sentence("abcde", ["bc"], dead="d", replicas="bcd").endswith("no majority is left in group 2")
 
 
-def test_nodes_of_an_older_version_report_no_links():
+def test_fault_tolerance_is_reported_for_older_nodes_that_report_no_links():
     nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": True} for id in "abc"]}
     assert tolerance(nodes, {"nodes": [{"id": id} for id in "abc"]}) == "the cluster can lose 1 node"
 
 
-def test_any_nodes_may_be_lost_whichever_links_are_down():
+def test_the_reported_fault_tolerance_holds_for_every_combination_of_down_links():
     links = ["".join(pair) for pair in combinations("abcde", 2)]
     promises = 0
     for states in product((False, True), repeat=len(links)):
@@ -109,6 +111,6 @@ def test_any_nodes_may_be_lost_whichever_links_are_down():
         ({"replicas": "abc", "adding": "c", "voters": None}, "no majority is left in group 2"),
     ],
 )
-def test_a_changing_group_is_judged_by_its_actual_voters(group, told):
+def test_a_group_in_a_membership_change_is_judged_by_its_current_voters(group, told):
     nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": id != "b"} for id in "abc"]}
     assert tolerance(nodes, {"groups": [{"id": 2, **group}]}).endswith(told)

@@ -43,7 +43,7 @@ def run(command, nodes):
 
 
 @pytest.mark.parametrize("command", [*COMMANDS, "leader"])
-def test_a_node_that_hears_the_newest_leader_is_asked(nodes, command, monkeypatch):
+def test_cluster_commands_query_the_node_that_knows_the_newest_leader(nodes, command, monkeypatch):
     monkeypatch.setattr(views, "ASK_S", 60.0)
     give_view(nodes[0], "n1", None, term=9)
     give_view(nodes[1], "n2", "n2", term=2)
@@ -54,7 +54,7 @@ def test_a_node_that_hears_the_newest_leader_is_asked(nodes, command, monkeypatc
 
 
 @pytest.mark.parametrize("command", ["nodes", "leader", "shards -o json", "shards locate k"])
-def test_a_restored_node_that_yields_is_not_asked(nodes, command, monkeypatch):
+def test_cluster_commands_skip_a_restored_node_that_yields_to_another_cluster(nodes, command, monkeypatch):
     monkeypatch.setattr(views, "ASK_S", 60.0)
     give_view(nodes[0], "n1", "n1", term=9, cluster="c2", restore={"writes": 0, "yields_to": "c1"})
     give_view(nodes[1], "n2", "n2", term=2)
@@ -64,7 +64,7 @@ def test_a_restored_node_that_yields_is_not_asked(nodes, command, monkeypatch):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_view_without_a_leader_is_named(node, command):
+def test_cluster_commands_warn_if_the_queried_node_has_no_leader(node, command):
     give_view(node, "n1", None, term=1)
     result = run(command, [node])
     assert result.exit_code == 0

@@ -41,13 +41,13 @@ def outdated(file):
     return token
 
 
-def test_a_refused_write_goes_on_under_the_new_token(node, connect, outdated):
+def test_a_write_refused_for_an_old_token_is_retried_with_the_reloaded_token(node, connect, outdated):
     node.script = [REFUSED, stored(7)]
     client = connect(node.address, token=outdated, timeout=PATIENCE_S)
     assert (client("set", "k", "v"), client("get", "k"), tokens(node)) == (7, "v", [OLD, NEW, NEW])
 
 
-def test_a_write_in_doubt_is_not_sent_under_the_new_token(node, connect, outdated):
+def test_a_write_with_an_unknown_outcome_is_not_retried_with_the_reloaded_token(node, connect, outdated):
     node.script = [BROKEN, REFUSED, stored(7)]
     client = connect(node.address, token=outdated, timeout=PATIENCE_S)
     with pytest.raises(UnknownOutcome):
@@ -60,7 +60,7 @@ def test_a_write_in_doubt_is_not_sent_under_the_new_token(node, connect, outdate
     [lambda file: None, os.unlink, lambda file: file.write_text(""), lambda file: os.unlink(file) or os.mkfifo(file)],
     ids=["unchanged", "missing", "empty", "a pipe"],
 )
-def test_without_a_new_token_the_refusal_is_raised(node, file, change):
+def test_unauthorized_is_raised_if_the_token_file_has_no_new_token(node, file, change):
     node.script = [REFUSED]
     with Client(node.address, PATIENCE_S, token=read_token(str(file))) as client:
         change(file)
@@ -69,7 +69,7 @@ def test_without_a_new_token_the_refusal_is_raised(node, file, change):
     assert tokens(node) == [OLD]
 
 
-def test_the_file_is_known_to_a_command_and_to_a_pickled_client_in_another_directory(node, file, monkeypatch):
+def test_cli_and_pickled_clients_reload_a_relative_token_file_after_a_chdir(node, file, monkeypatch):
     monkeypatch.chdir(file.parent)
     monkeypatch.setenv("DKV_TOKEN_FILE", file.name)
     monkeypatch.setenv("DKV_NODES", node.address)
@@ -84,7 +84,7 @@ def test_the_file_is_known_to_a_command_and_to_a_pickled_client_in_another_direc
     assert tokens(node) == [OLD, NEW] * 2
 
 
-def test_a_watch_goes_on_under_the_new_token(node, outdated):
+def test_a_watch_refused_for_an_old_token_is_retried_with_the_reloaded_token(node, outdated):
     node.script = [REFUSED, Answer(body=b"id: t\n\n", headers={"Content-Type": "text/event-stream"})]
     with Client(node.address, PATIENCE_S, token=outdated) as client, client.watch() as watch:
         assert (watch.token, tokens(node)) == ("t", [OLD, NEW])
@@ -106,7 +106,7 @@ def test_an_ephemeral_key_is_set_under_the_new_token(node, outdated):
 
 
 @pytest.mark.parametrize(("found", "own_revision"), [(stored(8, "w"), 8), (stored(7), 7), (stored(9, "foreign"), 7)])
-def test_an_ephemeral_key_settles_a_write_in_doubt_by_reading(node, outdated, found, own_revision):
+def test_an_ephemeral_key_resolves_a_write_with_an_unknown_outcome_by_reading(node, outdated, found, own_revision):
     node.script = [stored(7), BROKEN, REFUSED, REFUSED, found]
     client = Client(node.address, PATIENCE_S, token=outdated)
     with client, client.ephemeral("k", "v", ttl=600) as key, pytest.raises(UnknownOutcome):

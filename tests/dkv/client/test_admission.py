@@ -19,7 +19,7 @@ from tests.dkv.client.model import Run
 
 @pytest.mark.parametrize("is_burst", [True, False], ids=["burst", "steady"])
 @pytest.mark.parametrize("capacity", [100, 1000])
-def test_four_times_too_many_calls_get_most_of_the_capacity_done_in_time(capacity, is_burst):
+def test_at_fourfold_overload_most_admitted_calls_finish_within_their_timeout(capacity, is_burst):
     """The cluster serves ``capacity`` calls a second in order, also those whose caller has given up."""
     run, queue, timeout_s, free_at, done = Run(lambda *_: None), Queue(64), 3.0, [0.0], []
 
@@ -58,7 +58,7 @@ def test_a_large_call_is_not_sent_with_less_time_than_it_needs(name, usual_s, le
     assert ticket.is_admitted is is_admitted
 
 
-def test_after_a_stall_the_youngest_call_goes_first_and_the_others_keep_their_place():
+def test_after_a_stall_the_newest_call_is_admitted_first_and_the_others_stay_queued():
     queue = Queue(1)
     queue.enter()
     oldest, middle, youngest = tickets = [Ticket(began_at, 4.0, lambda: None) for began_at in (0.0, 0.5, 1.0)]
@@ -68,7 +68,7 @@ def test_after_a_stall_the_youngest_call_goes_first_and_the_others_keep_their_pl
     assert (youngest.is_admitted, list(queue.waiting)) == (True, [oldest, middle])
 
 
-def test_an_admission_that_is_not_taken_passes_on():
+def test_an_admission_granted_to_a_cancelled_call_passes_to_the_next_call():
     queue = Queue(1)
     assert [queue.enter(), queue.enter()] == [True, False]
     gone, cancelled, last = tickets = [Ticket(0.0, 5.0, lambda: None) for _ in range(3)]
@@ -80,7 +80,7 @@ def test_an_admission_that_is_not_taken_passes_on():
     assert (last.is_admitted, queue.in_progress) == (True, 1)
 
 
-def test_threads_take_turns_and_one_that_gets_none_is_told_why(node):
+def test_threads_queue_at_the_client_limit_and_a_timeout_names_that_limit(node):
     with Client(node.address, timeout=60.0) as client, ThreadPoolExecutor(8) as threads:
         queue = client._admission.queue(1, "linearizable")
         queue.limit = 1
@@ -93,7 +93,7 @@ def test_threads_take_turns_and_one_that_gets_none_is_told_why(node):
 
 
 @pytest.mark.asyncio
-async def test_tasks_take_turns_and_one_that_gets_none_is_told_why(node):
+async def test_async_tasks_queue_at_the_client_limit_and_a_timeout_names_that_limit(node):
     async with AsyncClient(node.address, timeout=60.0) as client:
         queue = (await client._resources()).admission.queue(1, "linearizable")
         queue.limit = 1
@@ -108,7 +108,7 @@ async def test_tasks_take_turns_and_one_that_gets_none_is_told_why(node):
 
 
 @pytest.mark.asyncio
-async def test_waits_for_locks_leave_the_connections_to_other_calls(node, monkeypatch):
+async def test_lock_waits_do_not_use_up_the_connection_limit_of_other_calls(node, monkeypatch):
     monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
     answer, node.script = node.script[0], [Answer(silent=True)]
     async with AsyncClient(node.address, timeout=60.0) as client:
@@ -121,7 +121,7 @@ async def test_waits_for_locks_leave_the_connections_to_other_calls(node, monkey
         await asyncio.gather(*waiters, return_exceptions=True)
 
 
-def test_a_process_without_descriptors_does_not_blame_the_node(node, connect, monkeypatch):
+def test_running_out_of_file_descriptors_does_not_mark_the_node_as_suspect(node, connect, monkeypatch):
     def fail(*_):
         raise OSError(errno.EMFILE, "Too many open files")
 

@@ -38,7 +38,7 @@ def interrupt_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
-def test_a_release_that_is_cancelled_is_sent_again(node: Any, again: bool) -> None:
+def test_a_cancelled_lock_release_is_sent_again(node: Any, again: bool) -> None:
     node.script = [HELD, SILENT, GONE]
 
     async def hold() -> None:
@@ -57,7 +57,7 @@ def test_a_release_that_is_cancelled_is_sent_again(node: Any, again: bool) -> No
     assert node.seen[1].path == node.seen[2].path
 
 
-def test_a_release_outlasts_its_event_loop(node: Any) -> None:
+def test_a_lock_release_is_completed_even_if_its_event_loop_ends(node: Any) -> None:
     node.script = [HELD, SILENT, GONE]
 
     async def hold() -> None:
@@ -87,7 +87,7 @@ def test_a_waiter_that_is_cancelled_again_and_again_leaves_the_queue(node: Any) 
     assert node.seen[-1].method == "DELETE"
 
 
-def test_a_release_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_is_released_despite_ctrl_c_during_the_release(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     node.script = [HELD, GONE]
     with pytest.raises(KeyboardInterrupt), Client(node.address) as client, client.lock("jobs", ttl=60, timeout=0):
         interrupt_once(client, monkeypatch)
@@ -96,7 +96,7 @@ def test_a_release_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
-def test_a_close_that_is_cancelled_ends_all_scans_and_connections(node: Any, again: bool) -> None:
+def test_a_cancelled_client_close_still_ends_all_scans_and_connections(node: Any, again: bool) -> None:
     node.script = [PAGE, PAGE, SILENT, PAGE]
 
     async def work() -> None:
@@ -118,7 +118,7 @@ def test_a_close_that_is_cancelled_ends_all_scans_and_connections(node: Any, aga
     assert ["last=1" in each.path for each in node.seen] == [False, False, True, True, True]
 
 
-def test_a_close_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_close_ends_open_scans_despite_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     node.script = [PAGE]
     client = Client(node.address)
     next(client.scan(snapshot=True))
@@ -131,7 +131,7 @@ def test_a_close_survives_ctrl_c(node: Any, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("ended_by", ["cancellation", "aclose"])
-async def test_a_watch_that_ends_while_it_connects_hangs_up(ended_by: str) -> None:
+async def test_a_watch_ended_while_connecting_closes_its_connection(ended_by: str) -> None:
     callers: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
     server = await asyncio.start_server(lambda *ends: callers.put_nowait(ends), "127.0.0.1", 0)
     async with server, AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client, asyncio.timeout(30):
@@ -154,7 +154,7 @@ async def test_a_watch_that_ends_while_it_connects_hangs_up(ended_by: str) -> No
             writer.close()
 
 
-def test_a_backlog_takes_few_threads_and_drops_what_is_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cleanup_backlog_uses_few_threads_and_drops_expired_work(monkeypatch: pytest.MonkeyPatch) -> None:
     backlog, resume, threads = cleanup.Backlog(), threading.Event(), []
 
     def work() -> None:

@@ -56,7 +56,7 @@ def busy(node: Any, code: str = "NO_LEADER", status: int = 503, **headers: str) 
     return answer(node, status, code, retryable=True, headers=headers)
 
 
-def test_values_and_wire(node: Any, connect: Connect) -> None:
+def test_get_set_and_delete_send_the_expected_commands_over_one_connection(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     assert client("get", "k\n/é") == "v"
     assert client("get_row", "k", "none").revision == 7
@@ -75,7 +75,7 @@ def test_values_and_wire(node: Any, connect: Connect) -> None:
     assert node.connections == 1, "connections are kept alive"
 
 
-def test_missing_key(node: Any, connect: Connect) -> None:
+def test_a_missing_key_gives_none_for_get_and_false_for_delete(node: Any, connect: Connect) -> None:
     node.script = [answer(node, 404, "KEY_NOT_FOUND")]
     client = connect(node.address, timeout=PATIENT_S)
     assert client("get", "k") is None
@@ -87,7 +87,9 @@ def test_missing_key(node: Any, connect: Connect) -> None:
     ("status", "code", "kind"),
     [(409, "CAS_MISMATCH", CasMismatch), (422, "ID_REUSED", IdReused), (500, "INTERNAL", UnknownOutcome)],
 )
-def test_refusals_are_typed(node: Any, connect: Connect, status: int, code: str, kind: type[DkvError]) -> None:
+def test_each_error_code_raises_its_own_exception_type_without_a_retry(
+    node: Any, connect: Connect, status: int, code: str, kind: type[DkvError]
+) -> None:
     node.script = [answer(node, status, code, "unknown" if status == 500 else "not_applied")]
     with pytest.raises(kind) as caught:
         connect(node.address, timeout=PATIENT_S)("set", "k", "v")
@@ -104,7 +106,9 @@ def test_refused_connection_goes_to_another_node(node: Any, dead_address: str, c
     assert len(node.seen) == 8
 
 
-def test_nobody_there(dead_address: str, connect: Connect) -> None:
+def test_an_unreachable_cluster_raises_unreachable_with_outcome_not_applied(
+    dead_address: str, connect: Connect
+) -> None:
     client = connect(dead_address, timeout=PATIENT_S, retry=Retry(max_attempts=3))
     with pytest.raises(Unreachable, match="nothing was sent") as caught:
         client("set", "k", "v", idempotent=False)
@@ -113,7 +117,9 @@ def test_nobody_there(dead_address: str, connect: Connect) -> None:
 
 
 @pytest.mark.parametrize("cut_to", [0, 12, 60, 75], ids=["before", "status line", "headers", "body"])
-def test_reset_before_the_end_of_the_reply(node: Any, connect: Connect, cut_to: int) -> None:
+def test_a_reset_during_the_reply_is_retried_only_for_reads_and_idempotent_writes(
+    node: Any, connect: Connect, cut_to: int
+) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     node.script = [ok(node, cut_to=cut_to), ok(node)]
     assert client("get", "k") == "v"
@@ -127,7 +133,7 @@ def test_reset_before_the_end_of_the_reply(node: Any, connect: Connect, cut_to: 
     assert len(node.seen) == before + 1
 
 
-def test_connection_that_the_node_closed_while_it_was_idle(node: Any, connect: Connect) -> None:
+def test_a_call_succeeds_after_the_node_closed_the_idle_connection(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     for method, args in (("get", ("k",)), ("set", ("k", "v"))):
         node.script = [ok(node, close=True), ok(node)]
@@ -135,7 +141,7 @@ def test_connection_that_the_node_closed_while_it_was_idle(node: Any, connect: C
         assert client(method, *args)
 
 
-def test_body_that_ends_early_is_no_answer_even_where_it_looks_whole(node: Any, connect: Connect) -> None:
+def test_a_truncated_reply_gives_an_unknown_outcome_even_if_its_json_is_complete(node: Any, connect: Connect) -> None:
     body = b'{"val": "v", "revision": 7, "found": true}' + b" " * 50
     node.script = [type(node.script[0])(200, body, cut_to=len(body))]
     with pytest.raises(UnknownOutcome):
@@ -143,7 +149,9 @@ def test_body_that_ends_early_is_no_answer_even_where_it_looks_whole(node: Any, 
 
 
 @pytest.mark.slow
-def test_slow_node_and_another(node: Any, other_node: Any, connect: Connect) -> None:
+def test_calls_succeed_through_another_node_if_one_node_does_not_answer(
+    node: Any, other_node: Any, connect: Connect
+) -> None:
     client = connect(node.address, other_node.address, timeout=4.0)
     node.script = [ok(node, silent=True)]
     for _ in range(3):
@@ -152,7 +160,7 @@ def test_slow_node_and_another(node: Any, other_node: Any, connect: Connect) -> 
 
 
 @pytest.mark.slow
-def test_deadline(node: Any, connect: Connect) -> None:
+def test_at_the_deadline_a_read_raises_timeout_and_a_write_raises_unknown_outcome(node: Any, connect: Connect) -> None:
     node.script = [ok(node, silent=True)]
     client = connect(node.address, timeout=SHORT_S)
     with pytest.raises(Timeout) as read:
@@ -165,7 +173,9 @@ def test_deadline(node: Any, connect: Connect) -> None:
         assert write.value.node == node.address
 
 
-def test_redirect_by_body_and_by_location(node: Any, other_node: Any, connect: Connect) -> None:
+def test_the_client_follows_a_leader_hint_or_location_header_and_remembers_the_leader(
+    node: Any, other_node: Any, connect: Connect
+) -> None:
     hint = answer(node, 307, "NOT_LEADER", leader={"id": "n2", "rest": other_node.address}, retryable=True)
     bare = type(node.script[0])(307, b"", {"Location": f"http://{other_node.address}/?x=1"})
     for redirect in (hint, bare):
@@ -177,7 +187,9 @@ def test_redirect_by_body_and_by_location(node: Any, other_node: Any, connect: C
         assert len(node.seen) == before + 1, "the leader is remembered"
 
 
-def test_redirect_loop_ends(node: Any, other_node: Any, connect: Connect) -> None:
+def test_a_redirect_loop_raises_not_leader_after_the_maximum_number_of_attempts(
+    node: Any, other_node: Any, connect: Connect
+) -> None:
     for one, two in ((node, other_node), (other_node, node)):
         one.script = [answer(one, 307, "NOT_LEADER", leader={"id": "x", "rest": two.address}, retryable=True)]
     client = connect(node.address, timeout=PATIENT_S, retry=Retry(max_attempts=9))
@@ -187,7 +199,9 @@ def test_redirect_loop_ends(node: Any, other_node: Any, connect: Connect) -> Non
     assert len(node.seen) + len(other_node.seen) == 9
 
 
-def test_busy_node(node: Any, other_node: Any, connect: Connect) -> None:
+def test_a_busy_node_is_avoided_for_the_duration_of_its_retry_after(
+    node: Any, other_node: Any, connect: Connect
+) -> None:
     node.script = [busy(node, "BUSY", 429, **{"Retry-After": "30"})]
     client = connect(node.address, other_node.address, timeout=PATIENT_S)
     for _ in range(6):
@@ -208,7 +222,9 @@ def test_retry_after_is_honoured_and_bounded(node: Any, connect: Connect) -> Non
 
 
 @pytest.mark.parametrize("body", [b"", b"<html>", b"\xff\xfe", b"[]", b'{"val": 7}', b'{"status": "ok"}', b"null"])
-def test_garbage_for_an_answer(node: Any, connect: Connect, body: bytes) -> None:
+def test_an_invalid_reply_raises_internal_error_for_reads_and_unknown_outcome_for_writes(
+    node: Any, connect: Connect, body: bytes
+) -> None:
     node.script = [type(node.script[0])(200, body)]
     client = connect(node.address, timeout=PATIENT_S, retry=Retry(max_attempts=2))
     with pytest.raises(InternalError, match="is this the address"):
@@ -218,7 +234,7 @@ def test_garbage_for_an_answer(node: Any, connect: Connect, body: bytes) -> None
     assert len(node.seen) == 4
 
 
-def test_stranger_that_does_not_speak_http(node: Any, connect: Connect) -> None:
+def test_a_non_http_server_makes_reads_not_applied_and_writes_unknown(node: Any, connect: Connect) -> None:
     class Stranger(type(node.script[0])):  # type: ignore[misc]
         def encode(self) -> bytes:
             return b"SSH-2.0-OpenSSH\r\n\r\n" * 50
@@ -232,7 +248,7 @@ def test_stranger_that_does_not_speak_http(node: Any, connect: Connect) -> None:
         client("set", "k", "v", idempotent=False)
 
 
-def test_batch(node: Any, connect: Connect) -> None:
+def test_a_batch_sends_ids_for_its_writes_and_requires_one_reply_per_command(node: Any, connect: Connect) -> None:
     commands = [{"cmd": "set", "key": "a", "val": "1"}, {"cmd": "get", "key": "b"}, {"cmd": "delete", "key": "c"}]
     node.script = [
         ok(
@@ -254,7 +270,7 @@ def test_batch(node: Any, connect: Connect) -> None:
         client("batch", commands, idempotent=False)
 
 
-def test_batch_of_which_one_command_failed(node: Any, connect: Connect) -> None:
+def test_a_partly_failed_batch_returns_the_error_in_place_of_the_failed_command(node: Any, connect: Connect) -> None:
     failed = {"error": "No.", "code": "CAS_MISMATCH", "outcome": "not_applied", "revision": 4}
     replies = [{"val": "1", "revision": 9, "found": False}, failed]
     node.script = [answer(node, 409, "CAS_MISMATCH", "unknown", failed=1, replies=replies)]
@@ -266,7 +282,9 @@ def test_batch_of_which_one_command_failed(node: Any, connect: Connect) -> None:
     assert second.details["revision"] == 4
 
 
-def test_operations_on_the_cluster(node: Any, other_node: Any, connect: Connect) -> None:
+def test_cluster_management_methods_send_the_expected_http_requests(
+    node: Any, other_node: Any, connect: Connect
+) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     for method, args, request in (
         ("status", (), "GET /status"),
@@ -287,7 +305,7 @@ def test_operations_on_the_cluster(node: Any, other_node: Any, connect: Connect)
         client("leave", "n9")
 
 
-def test_changes_of_the_cluster_are_never_sent_twice_on_a_guess(node: Any, connect: Connect) -> None:
+def test_remove_and_transfer_are_not_resent_after_a_lost_reply(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     client("status")  # a kept-alive connection, which tempts HTTP libraries to send a DELETE again
     for method in ("remove", "transfer"):
@@ -298,7 +316,7 @@ def test_changes_of_the_cluster_are_never_sent_twice_on_a_guess(node: Any, conne
         assert len(node.seen) == before + 1
 
 
-def test_session_reads_what_it_wrote(node: Any, connect: Connect) -> None:
+def test_a_session_client_sends_its_highest_seen_index_as_the_minimum_for_reads(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S, level="none", session=True)
     client("get", "k")
     node.script = [ok(node, headers={"X-DKV-Index": "12"})]
@@ -310,7 +328,7 @@ def test_session_reads_what_it_wrote(node: Any, connect: Connect) -> None:
     assert sent == [None, None, "12", "12"]
 
 
-def test_history_in_jepsens_words(node: Any, connect: Connect) -> None:
+def test_the_history_callback_receives_jepsen_style_events_in_order(node: Any, connect: Connect) -> None:
     events: list[Event] = []
     ticks = iter(range(10_000))
     client = connect(
@@ -362,7 +380,7 @@ def test_history_in_jepsens_words(node: Any, connect: Connect) -> None:
     assert {event.node for event in events if event.type != "invoke"} == {node.address}
 
 
-def test_changes_of_the_cluster_have_their_own_patience(node: Any, connect: Connect) -> None:
+def test_remove_and_transfer_use_their_own_timeout_instead_of_the_clients(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     client("remove", "n4")
     client("transfer", timeout=10.0)
@@ -393,7 +411,7 @@ NAN, INF = float("nan"), float("inf")
         ("batch", ({"cmd": "set", "key": "k", "val": "v"},), {}),
     ],
 )
-def test_what_json_would_carry_as_something_else_is_refused_at_once(
+def test_arguments_that_json_would_alter_are_refused_before_anything_is_sent(
     node: Any, connect: Connect, method: str, args: tuple[Any, ...], more: dict[str, Any]
 ) -> None:
     client = connect(node.address, timeout=PATIENT_S)
@@ -404,7 +422,7 @@ def test_what_json_would_carry_as_something_else_is_refused_at_once(
     assert node.seen == []
 
 
-def test_a_time_may_be_a_timedelta(node: Any, connect: Connect) -> None:
+def test_ttls_and_timeouts_accept_a_timedelta(node: Any, connect: Connect) -> None:
     client, ttl = connect(node.address, timeout=timedelta(seconds=PATIENT_S)), timedelta(days=1, milliseconds=500)
     node.script = [ok(node, {"val": "1", "revision": 7, "found": True})]
     client("set", "k", "v", ttl=ttl)
@@ -416,7 +434,7 @@ def test_a_time_may_be_a_timedelta(node: Any, connect: Connect) -> None:
     assert Terms.of("jobs", ttl, timedelta(0), "me") == Terms("jobs", 86_400.5, 0.0, "me")
 
 
-def test_a_refusal_shows_its_text_unless_that_may_be_a_secret(node: Any, connect: Connect) -> None:
+def test_an_argument_error_quotes_the_value_unless_it_may_be_a_secret(node: Any, connect: Connect) -> None:
     with pytest.raises(BadRequest, match="ttl is '5m';"):
         connect(node.address)("set", "k", "v", ttl="5m")
     with pytest.raises(BadRequest, match="token is of type str;"):
@@ -434,7 +452,7 @@ class Quoted(str):
         return f"'{super().__str__()}'"
 
 
-def test_what_is_text_or_a_number_in_other_clothes_is_taken_for_what_it_is(node: Any, connect: Connect) -> None:
+def test_enums_str_subclasses_and_decimals_are_sent_as_plain_strings_and_numbers(node: Any, connect: Connect) -> None:
     client = connect(node.address, timeout=PATIENT_S)
     client("set", Colour.RED, Quoted("v"), cas=HTTPStatus.OK, ttl=Decimal("1.5"))
     node.script = [ok(node, [{"val": "v", "revision": 7, "found": True}])]
@@ -450,12 +468,12 @@ def test_what_is_text_or_a_number_in_other_clothes_is_taken_for_what_it_is(node:
 
 
 @pytest.mark.parametrize("timeout", [0, -1, NAN, INF, "5", None, True])
-def test_patience_is_a_finite_number_of_seconds(connect: Connect, timeout: Any) -> None:
+def test_the_client_timeout_must_be_a_finite_positive_number(connect: Connect, timeout: Any) -> None:
     with pytest.raises(ValueError, match=r"timeout is .* above 0"):
         connect("127.0.0.1:1", timeout=timeout)
 
 
-def test_half_a_character_is_refused_here(node: Any, connect: Connect) -> None:
+def test_a_lone_surrogate_is_refused_before_anything_is_sent(node: Any, connect: Connect) -> None:
     with pytest.raises(DkvError, match="lone surrogate"):
         connect(node.address, timeout=PATIENT_S)("set", "k", "\ud800")
     assert node.seen == []

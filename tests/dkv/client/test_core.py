@@ -93,7 +93,7 @@ HARMLESS_REPLIES = [
 
 
 @pytest.mark.parametrize("event", [LOST, SILENT, *UNKNOWN_REPLIES])
-def test_bare_mutation_is_not_sent_again_once_it_may_be_applied(event: Reply | Failed) -> None:
+def test_a_write_without_an_id_is_not_retried_once_it_may_have_been_applied(event: Reply | Failed) -> None:
     steps = play(operation(BARE), event)
     assert shape(steps) == "Send Raise"
     assert isinstance(steps[-1], Raise)
@@ -104,7 +104,7 @@ def test_bare_mutation_is_not_sent_again_once_it_may_be_applied(event: Reply | F
 
 @pytest.mark.parametrize("event", HARMLESS_REPLIES)
 @pytest.mark.parametrize("call", [READ, SAFE, BARE], ids=["read", "safe", "bare"])
-def test_what_was_certainly_not_applied_is_sent_again(call: Call[Any], event: Reply | Failed) -> None:
+def test_a_call_that_was_certainly_not_applied_is_retried(call: Call[Any], event: Reply | Failed) -> None:
     steps = play(operation(call), event, OK)
     assert shape(steps).replace(" Wait", "") == "Send Send Done"
 
@@ -136,7 +136,7 @@ def test_definite_refusals_are_raised_at_once(call: Call[Any], code: str) -> Non
         (refusal("ID_REUSED"), "UNKNOWN_OUTCOME", "unknown"),
     ],
 )
-def test_a_refusal_after_a_lost_reply_settles_nothing_unless_it_is_the_verdict(
+def test_after_a_lost_reply_only_a_refusal_by_the_state_machine_settles_the_outcome(
     last: Reply, code: str, outcome: str
 ) -> None:
     steps = play(operation(SAFE, A), LOST, last)
@@ -178,7 +178,7 @@ NEVER_BEGUN = refusal("LEADERSHIP_LOST", "not_applied")
     ],
 )
 @pytest.mark.parametrize("call", [SAFE, BARE], ids=["safe", "bare"])
-def test_how_a_mutation_ends_when_there_is_no_more_patience(
+def test_a_write_out_of_attempts_is_not_applied_only_if_no_attempt_may_have_run(
     call: Call[Any], events: list[Event], code: str | None
 ) -> None:
     """``code`` None: nobody knows."""
@@ -190,7 +190,7 @@ def test_how_a_mutation_ends_when_there_is_no_more_patience(
 
 @pytest.mark.parametrize("timeout_s", [0.02, 0.4, 1.0, 5.0])
 @pytest.mark.parametrize("call", [READ, SAFE, BARE], ids=["read", "safe", "bare"])
-def test_no_attempt_is_begun_that_can_hardly_be_answered_in_time(call: Call[Any], timeout_s: float) -> None:
+def test_no_attempt_starts_too_close_to_the_deadline_to_be_answered(call: Call[Any], timeout_s: float) -> None:
     """Else its lost answer would make "nobody knows" of plain refusals."""
     for seed in range(20):
         rng = random.Random(seed)
@@ -226,14 +226,14 @@ def test_a_mutation_is_sent_again_only_while_nodes_remember_its_id() -> None:
     assert IDS_KEPT_S / 2 < last_sent < IDS_KEPT_S
 
 
-def test_reads_never_end_as_unknown() -> None:
+def test_a_failed_read_never_has_an_unknown_outcome() -> None:
     for event in (LOST, SILENT, *UNKNOWN_REPLIES):
         steps = play(operation(READ, retry=Retry(max_attempts=1)), event)
         assert isinstance(steps[-1], Raise)
         assert steps[-1].error.outcome is Outcome.NOT_APPLIED
 
 
-def test_missing_keys_are_values() -> None:
+def test_key_not_found_is_a_normal_result_for_get_and_delete_but_an_error_for_set() -> None:
     missing = refusal("KEY_NOT_FOUND")
     for call in (READ, calls.delete("k", cas=None, id="")):
         done = play(operation(call), missing)[-1]
@@ -242,7 +242,7 @@ def test_missing_keys_are_values() -> None:
     assert isinstance(play(operation(BARE), missing)[-1], Raise)
 
 
-def test_hint_is_followed_at_once_and_remembered() -> None:
+def test_a_leader_hint_is_followed_at_once_and_remembered() -> None:
     rng = random.Random(0)
     nodes = with_mark(Nodes([A], rng))
     first = Operation(SAFE, nodes, Retry(), rng, deadline=5)
@@ -271,7 +271,7 @@ def test_redirect_loop_pauses_and_ends() -> None:
     assert (sent, waits) == (12, 2)
 
 
-def test_hint_to_a_node_that_just_fell_silent_is_not_followed() -> None:
+def test_a_leader_hint_to_a_node_that_just_timed_out_leads_to_forwarding_instead() -> None:
     op = operation(SAFE, A, B)
     first = op.start(0.0)
     assert isinstance(first, Send)
@@ -284,7 +284,7 @@ def test_hint_to_a_node_that_just_fell_silent_is_not_followed() -> None:
     assert isinstance(op.advance(refusal("NOT_LEADER", leader=first.node), 2.5), Wait)
 
 
-def test_busy_node_sends_a_read_elsewhere_and_keeps_a_write_at_the_leader() -> None:
+def test_after_busy_a_read_tries_another_node_and_a_write_waits_for_the_leader() -> None:
     steps = play(operation(READ), refusal("BUSY", retry_after="1"), OK)
     assert shape(steps) == "Send Send Done"
     op = operation(SAFE, A, B)
@@ -300,7 +300,7 @@ def test_busy_node_sends_a_read_elsewhere_and_keeps_a_write_at_the_leader() -> N
     assert again.node == leader
 
 
-def test_a_refused_batch_leaves_the_leader_to_the_other_calls() -> None:
+def test_a_batch_refused_as_busy_does_not_divert_other_calls_from_the_leader() -> None:
     nodes = with_mark(Nodes((A, B, C), rng := random.Random(1)))
     nodes.answered(A, at_leader=True)
     busy = Reply(429, {}, b'{"error": "Full.", "code": "BUSY", "retry_after_s": 30, "waiting": 200}')
@@ -316,13 +316,13 @@ def test_retry_after_beyond_the_deadline_ends_the_operation() -> None:
 
 
 @pytest.mark.parametrize(("told", "seconds"), [(0.5, 0.5), (-1, None), (1e300, None), ("nan", None), ("inf", None)])
-def test_a_time_to_wait_that_is_none_is_ignored(told: float | str, seconds: float | None) -> None:
+def test_an_invalid_retry_after_value_is_ignored(told: float | str, seconds: float | None) -> None:
     body = {"error": "e", "code": "NO_LEADER", "retry_after_s": None if isinstance(told, str) else told}
     reply = Reply(503, {"retry-after": str(told)}, json.dumps(body).encode())
     assert parse_refusal(reply).error.retry_after_s == seconds
 
 
-def test_an_index_is_a_number_or_none() -> None:
+def test_an_invalid_index_header_is_read_as_zero() -> None:
     assert [last_index(Reply(200, {"x-dkv-index": text}, b"")) for text in ("12", "-1", "٣", "9" * 5000)] == [
         12,
         0,
@@ -331,7 +331,7 @@ def test_an_index_is_a_number_or_none() -> None:
     ]
 
 
-def test_a_silent_node_gets_half_of_the_time_where_others_can_serve() -> None:
+def test_an_attempt_gets_half_the_timeout_if_it_can_be_retried_at_another_node() -> None:
     for call, nodes, share_s in ((READ, (A, B), 2.0), (SAFE, (A, B), 2.0), (BARE, (A, B), 4.0), (READ, (A,), 4.0)):
         step = operation(call, *nodes, timeout_s=4.0).start(0.0)
         assert isinstance(step, Send)
@@ -340,19 +340,19 @@ def test_a_silent_node_gets_half_of_the_time_where_others_can_serve() -> None:
 
 
 @pytest.mark.parametrize(("timeout_s", "told"), [(0.001, "0.010"), (3.0, "3.000"), (600.0, "60.000")])
-def test_nodes_are_told_a_time_that_they_accept(timeout_s: float, told: str) -> None:
+def test_the_timeout_header_stays_within_the_range_that_nodes_accept(timeout_s: float, told: str) -> None:
     step = operation(READ, A, timeout_s=timeout_s).start(0.0)
     assert isinstance(step, Send)
     assert (step.timeout_s, step.request.headers["X-DKV-Timeout"]) == (timeout_s, told)
 
 
-def test_deadline_that_passes_before_anything_was_sent() -> None:
+def test_a_deadline_that_passes_before_sending_gives_timeout_and_not_applied() -> None:
     step = operation(BARE, timeout_s=1.0).start(2.0)
     assert isinstance(step, Raise)
     assert (step.error.code, step.error.outcome) == ("TIMEOUT", Outcome.NOT_APPLIED)
 
 
-def test_only_is_asked_alone() -> None:
+def test_a_call_pinned_to_one_node_is_never_sent_to_another() -> None:
     rng = random.Random(0)
     op: Operation[Any] = Operation(calls.status(), Nodes([A, B], rng), Retry(max_attempts=3), rng, deadline=5, only=C)
     steps = play(op, REFUSED, refusal("NOT_LEADER", leader=A), Reply(200, {"x-dkv-index": "9"}, b'{"role": "leader"}'))
@@ -376,7 +376,7 @@ def test_pauses_have_full_jitter_within_their_bounds() -> None:
         *({"max_s": number} for number in (float("inf"), float("nan"), None)),
     ],
 )
-def test_retry_refuses_nonsense(bad: dict[str, Any]) -> None:
+def test_a_retry_policy_with_invalid_settings_raises_value_error(bad: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="at least one attempt"):
         Retry(**bad)
 
@@ -446,7 +446,7 @@ def meet(fate: tuple[str, str, str, str, float], body: bytes, register: Register
     attempts=st.integers(1, 25),
     seed=st.integers(0, 2**32),
 )
-def test_every_mutation_ends_in_time_and_tells_the_truth(
+def test_every_write_ends_by_its_deadline_and_reports_a_correct_outcome(
     fates: list[tuple[str, str, str, str, float]],
     id: str,
     cas: int | None,
@@ -543,7 +543,7 @@ DOWN, LATE, MISMATCH = "NO_LEADER not_applied", "TIMEOUT unknown", "CAS_MISMATCH
         ("", [parts(DOWN, LATE)], ["NoLeader", "UnknownOutcome"]),
     ],
 )
-def test_each_command_of_a_split_batch_has_an_outcome_over_all_attempts(id, events, wanted) -> None:
+def test_each_command_of_a_non_atomic_batch_gets_an_outcome_covering_all_attempts(id, events, wanted) -> None:
     call = calls.batch([{"cmd": "set", "key": key, "val": "v"} for key in "ab"], "linearizable", id, atomic=False)
     assert call.request.path == "/?atomic=false"
     done = play(operation(call, retry=Retry(max_attempts=2)), *events)[-1]

@@ -78,12 +78,12 @@ def lives():
         assert key.owner != "me", "the key was left behind"
 
 
-def test_a_key_that_expires_is_set_again_and_another_program_s_is_left_alone():
+def test_an_expired_ephemeral_key_is_set_again_unless_another_program_wrote_it():
     lives()
 
 
 @pytest.mark.parametrize("inner", ["changing", "renewing"])
-def test_a_change_and_a_renewal_may_overlap(inner):
+def test_an_overlapping_update_and_renewal_do_not_mark_the_ephemeral_key_as_lost(inner):
     def run(name):
         with suppress(DkvError):
             if name == "renewing":
@@ -121,7 +121,7 @@ def test_a_change_and_a_renewal_may_overlap(inner):
         ("_settling", "write.doubts += 1", "write.doubts = 1", "its own write|left behind"),
     ],
 )
-def test_each_rule_is_needed(method, old, new, finding):
+def test_each_bug_injected_into_ephemeral_keys_is_detected(method, old, new, finding):
     mutant = Mutant(method, old, (edit(Registration, method, (old, new)),))
     with mutant.applied(), pytest.raises(AssertionError, match=finding):
         lives()
@@ -135,7 +135,7 @@ def commands(node):
     return [(seen.command["cmd"], seen.command.get("cas")) for seen in node.seen]
 
 
-def test_the_block_sets_renews_and_deletes(node):
+def test_an_ephemeral_block_sets_renews_and_finally_deletes_its_key(node):
     with Client(node.address, timeout=60.0) as client:
         with pytest.raises(BadArgument):
             client.ephemeral("k", "v", ttl=0)
@@ -146,7 +146,7 @@ def test_the_block_sets_renews_and_deletes(node):
     assert ("delete", 7) in commands(node)
 
 
-def test_the_program_is_told_when_the_key_is_another_s(node, caplog):
+def test_on_lost_is_called_when_another_program_overwrites_the_ephemeral_key(node, caplog):
     node.script, told = [STORED, TAKEN], threading.Event()
     with Client(node.address, timeout=60.0) as client, client.ephemeral("k", "v", ttl=0.03, on_lost=told.set) as key:
         assert told.wait(60)
@@ -158,7 +158,7 @@ def test_the_program_is_told_when_the_key_is_another_s(node, caplog):
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "again and again"])
 @pytest.mark.parametrize("answered", [0, 1], ids=["while it is set", "while it is deleted"])
-def test_the_key_is_deleted_though_the_task_is_cancelled(node, answered, again):
+def test_an_ephemeral_key_is_deleted_even_if_its_task_is_cancelled(node, answered, again):
     node.script = [STORED] * answered + [Answer(silent=True), STORED]
 
     async def main():

@@ -41,12 +41,12 @@ class Watched:
         return standby
 
 
-def test_a_standby_is_due_after_three_missed_pings() -> None:
+def test_a_standby_watch_is_due_after_three_missed_pings() -> None:
     watched = Watched()
     assert [watched.due_in_s(quiet_s, 9.0) for quiet_s in (0.0, 1.0, 1.5, 5.0)] == [1.5, 0.5, 0.0, 0.0]
 
 
-def test_a_standby_is_due_at_once_while_the_node_has_no_leader() -> None:
+def test_a_standby_watch_is_due_at_once_while_the_node_has_no_leader() -> None:
     watched = Watched()
     watched.reader.feed(b": no leader\n\n: alive\nid: t0\n\n")
     assert watched.due_in_s(0.0, 9.0) == 0.0
@@ -81,7 +81,7 @@ def test_an_accepted_standby_resumes_from_the_token_at_another_node() -> None:
     ],
     ids=["no reply", "a final refusal", "no stream", "another cluster"],
 )
-def test_a_failed_standby_is_followed_at_once_until_each_node_was_tried(reply: Reply | None) -> None:
+def test_after_a_failed_standby_the_next_node_is_tried_at_once_until_all_were_tried(reply: Reply | None) -> None:
     watched = Watched(4)
     tried = {watched.first}
     for _ in range(3):
@@ -92,7 +92,7 @@ def test_a_failed_standby_is_followed_at_once_until_each_node_was_tried(reply: R
     assert watched.watching.trouble(60.0) is None
 
 
-def test_pauses_and_timeouts_double_while_rounds_recur_and_then_start_again() -> None:
+def test_standby_pauses_and_timeouts_double_with_each_round_and_reset_after_a_calm_period() -> None:
     watched = Watched(1)
     now = 9.0
     for longest_s, timeout_s in [(0.5, 1.0), (1.0, 2.0), (2.0, 4.0), (4.0, 4.0), (4.0, 4.0)]:
@@ -103,7 +103,7 @@ def test_pauses_and_timeouts_double_while_rounds_recur_and_then_start_again() ->
     assert watched.fail_standby(now + failover.CALM_S + 0.1).timeout_s == 1.0
 
 
-def test_a_dropped_or_accepted_standby_is_followed_by_a_pause() -> None:
+def test_the_next_standby_is_delayed_after_a_standby_is_dropped_or_accepted() -> None:
     dropped, moved = Watched(), Watched()
     dropped.watching.standby(9.0)
     dropped.watching.drop_standby(9.0)

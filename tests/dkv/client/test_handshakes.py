@@ -27,7 +27,7 @@ async def ask_many(address):
     return outcomes, len(dials)
 
 
-async def test_a_silent_node_gets_few_handshakes_and_their_timeout_ends_all_calls():
+async def test_concurrent_handshakes_to_a_silent_node_are_limited_and_all_calls_time_out():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         outcomes, dials = await ask_many(f"127.0.0.1:{silent.getsockname()[1]}")
 
@@ -35,7 +35,7 @@ async def test_a_silent_node_gets_few_handshakes_and_their_timeout_ends_all_call
     assert set(outcomes) == {Failed(Failure.NOT_SENT, TIMED_OUT)}
 
 
-async def test_a_refused_dial_gives_its_turn_to_the_next(dead_address, monkeypatch):
+async def test_a_refused_connection_attempt_lets_the_next_waiting_call_connect(dead_address, monkeypatch):
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 60)
     outcomes, dials = await ask_many(dead_address)
 

@@ -49,7 +49,7 @@ def delay(cluster, seconds, *nodes):
 
 @pytest.mark.parametrize("delay_s", [0.002, 0.4], ids=["healthy", "all slow"])
 @pytest.mark.slow
-def test_equal_nodes_share_the_reads_and_get_hardly_an_extra_request(delay_s):
+def test_equally_fast_nodes_share_the_reads_with_at_most_one_percent_hedged_requests(delay_s):
     cluster = Cluster(1)
     ramp = [(step / 10, delay(cluster, min(delay_s, 0.002 * 1.3**step), *NODES)) for step in range(25)]
     calls_made = len(under_load(cluster, *ramp))
@@ -61,7 +61,7 @@ def test_equal_nodes_share_the_reads_and_get_hardly_an_extra_request(delay_s):
 @pytest.mark.parametrize("delay_s", [math.inf, 0.2, 0.03])
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
-def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
+def test_a_slow_follower_is_avoided_and_gets_reads_again_after_it_recovers(seed, delay_s):
     cluster = Cluster(seed)
     took_s = under_load(cluster, (0.5, delay(cluster, delay_s, B)), (2.0, delay(cluster, 0.002, B)), seconds=5)
     assert max(took_s) < 0.05
@@ -73,7 +73,7 @@ def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("invites", [False, True])
 @pytest.mark.slow
-def test_a_paused_leader_costs_little_more_than_the_election(seed, rate, invites):
+def test_a_paused_leader_delays_calls_little_longer_than_the_election(seed, rate, invites):
     cluster = Cluster(seed)
     cluster.invites = invites
     events = (1.0, delay(cluster, math.inf, A)), (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
@@ -81,13 +81,13 @@ def test_a_paused_leader_costs_little_more_than_the_election(seed, rate, invites
 
 
 @pytest.mark.parametrize("code", ["NO_LEADER", "SHUTTING_DOWN", "NOT_READY", "LEADERSHIP_LOST"])
-def test_a_handover_costs_little_more_than_it_takes_whatever_retry_after_says(code):
+def test_a_leader_handover_delays_calls_only_briefly_regardless_of_retry_after(code):
     cluster = Cluster(1)
     events = (0.5, partial(cluster.refusals.update, {A: code})), (0.53, partial(cluster.elect, B))
     assert max(under_load(cluster, *events, seconds=1)) < 0.03 + 0.05
 
 
-def test_the_budget_bounds_second_requests_to_nodes_that_answer():
+def test_the_hedging_budget_limits_extra_requests_to_responsive_nodes():
     cluster = Cluster(1)
     rng = random.Random(1)
     stalls = [(step / 100, delay(cluster, rng.choice([0.002] * 4 + [0.06]), rng.choice([B, C]))) for step in range(400)]
@@ -96,7 +96,7 @@ def test_the_budget_bounds_second_requests_to_nodes_that_answer():
 
 
 @pytest.mark.parametrize(("given", "known"), [(A, set(NODES)), ("127.0.0.1:80", {"127.0.0.1:80"})])
-def test_members_are_learnt_except_behind_a_balancer(given, known):
+def test_the_client_discovers_cluster_members_unless_it_is_behind_a_load_balancer(given, known):
     cluster = Cluster(1, (given,))
     cluster.delay_s[given] = 0.002
     for second in range(12):
@@ -105,7 +105,7 @@ def test_members_are_learnt_except_behind_a_balancer(given, known):
     assert set(cluster.run.nodes.known) == known
 
 
-def test_learners_are_not_asked_and_only_learnt_members_are_forgotten():
+def test_member_discovery_skips_learners_and_never_forgets_configured_addresses():
     nodes = Nodes([A], random.Random(1))
     nodes.hear_members({A: True, B: True, C: False})
     assert nodes.known == (A, B)
@@ -114,7 +114,7 @@ def test_learners_are_not_asked_and_only_learnt_members_are_forgotten():
     assert nodes.known == (A, C)
 
 
-def test_a_probe_names_no_leader_of_an_older_term_or_behind_a_balancer():
+def test_a_probed_leader_is_ignored_if_its_term_is_older_or_the_client_uses_a_balancer():
     nodes = Nodes(NODES, random.Random(1))
     nodes.hear_leader(B, reply({}, term=5, leader=B).headers)
     nodes.hear_leader(A, reply({}, term=4, leader=A).headers)
@@ -153,7 +153,7 @@ def test_a_client_that_reaches_the_nodes_directly_ignores_the_hedge_time():
     assert isinstance(operation.wake(10.0), Wait)
 
 
-def test_a_wait_for_a_lock_has_its_whole_time_and_half_of_the_rest():
+def test_a_lock_wait_attempt_gets_its_wait_time_plus_half_of_the_remaining_timeout():
     run = Run(lambda *_: None)
     run.call(LOCK_WAIT, timeout_s=5.0)
     assert (run.sent[0].timeout_s, run.sent[0].is_long) == (3.0, True)
@@ -176,7 +176,7 @@ def test_a_wait_for_a_lock_follows_a_new_leader_and_probes_once_a_second(elected
 
 
 @pytest.mark.parametrize("first_s", [0.6, 1.2, math.inf], ids=["first", "late", "never"])
-def test_a_write_outlasts_an_upgrade_whenever_its_open_request_is_refused(first_s):
+def test_a_hedged_write_succeeds_with_a_new_mark_after_an_upgrade_expires_mark_zero(first_s):
     """The first two requests overlap and carry the mark 0. The second one is refused at about 0.9 s."""
     expired = reply(*refusal("MARK_EXPIRED", mark=900, reach_s=600), term=2, leader=B, mark=900)
     stored = reply({"val": "v", "revision": 7}, term=2, leader=B)
@@ -273,7 +273,7 @@ def hostile_runs():
         Hostile(seed).judge()
 
 
-def test_second_requests_are_safe():
+def test_hedged_requests_keep_the_safety_invariants_under_random_faults():
     hostile_runs()
 
 
@@ -313,7 +313,7 @@ MUTANTS = {
 @pytest.mark.plain
 @pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.slow
-def test_each_rule_of_second_requests_is_needed(name):
+def test_each_bug_injected_into_hedging_is_detected(name):
     finding, *patches = MUTANTS[name]
     with Mutant(name, name, tuple(patches)).applied(), pytest.raises(AssertionError, match=finding):
         hostile_runs()
@@ -324,7 +324,7 @@ def test_each_rule_of_second_requests_is_needed(name):
 FOREVER_S = 100_000.0
 
 
-def test_a_read_leaves_a_silent_node_with_its_session(node, other_node, connect):
+def test_a_session_read_moves_from_a_silent_node_to_another_and_keeps_its_min_index(node, other_node, connect):
     node.script = other_node.script = [Answer(body={"val": "v", "revision": 7}, headers={"X-DKV-Index": "9"})]
     client = connect(node.address, other_node.address, timeout=FOREVER_S, session=True)
     client("get", "k")
@@ -333,7 +333,7 @@ def test_a_read_leaves_a_silent_node_with_its_session(node, other_node, connect)
     assert {seen.headers["x-dkv-min-index"] for seen in other_node.seen[-6:]} == {"9"}
 
 
-def test_a_write_goes_under_its_id_to_the_leader_that_another_node_names(node, other_node, connect):
+def test_a_stalled_write_is_resent_with_the_same_id_to_the_leader_named_by_a_probe(node, other_node, connect):
     def as_member(term, **body):
         return Answer(body=body, headers={"X-DKV-Term": str(term), "X-DKV-Leader": "n"})
 
@@ -348,7 +348,7 @@ def test_a_write_goes_under_its_id_to_the_leader_that_another_node_names(node, o
 
 
 @pytest.mark.parametrize("call", [GET, SET], ids=["get", "set"])
-def test_with_one_address_the_second_request_takes_a_new_connection_at_half_time(call):
+def test_with_one_address_a_call_is_resent_on_a_new_connection_at_half_the_timeout(call):
     run = Run(lambda send, *_: times.append(run.now), addresses=(A,))
     times = []
     run.call(call, timeout_s=4.0, retry=Retry(2))
@@ -358,7 +358,7 @@ def test_with_one_address_the_second_request_takes_a_new_connection_at_half_time
     assert (first.connection_age_s_max, second.connection_age_s_max < times[1]) == (math.inf, True)
 
 
-def test_with_one_address_a_retry_leaves_the_kept_connection(node, connect):
+def test_with_one_address_a_retry_opens_a_new_connection(node, connect):
     client = connect(node.address, timeout=FOREVER_S)
     client("get", "k")
     node.script = [Answer(503, refusal("NO_LEADER")[0]), *node.script]

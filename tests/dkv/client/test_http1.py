@@ -30,7 +30,7 @@ def read(reader, data, size):
         (OK + b"\r\nab", False),
     ],
 )
-def test_whole_replies(data, keeps_alive, size):
+def test_a_complete_reply_is_parsed_however_it_is_split_into_reads(data, keeps_alive, size):
     reader = ReplyReader()
     reply = read(reader, data.replace(b"OK\r\n", b"OK\r\nX-DKV-Index:  17 \r\n"), size)
     assert (reply.status, reply.body, reader.keeps_alive) == (200, b"ab", keeps_alive)
@@ -39,20 +39,20 @@ def test_whole_replies(data, keeps_alive, size):
 
 
 @pytest.mark.parametrize("data", [PLAIN, CHUNKED])
-def test_a_reply_that_is_cut_anywhere_is_none(data):
+def test_a_reply_truncated_at_any_byte_raises_connection_error(data):
     for end in range(len(data)):
         with pytest.raises(ConnectionError, match="hung up"):
             read(ReplyReader(), data[:end], 1000)
 
 
 @pytest.mark.parametrize("more", [b"x", PLAIN[:5], PLAIN.replace(b"ab", b"cd")])
-def test_what_follows_a_reply_ends_the_connection(more):
+def test_extra_bytes_after_a_reply_disable_keep_alive(more):
     reader = ReplyReader()
     assert reader.feed(PLAIN + more).body == b"ab"
     assert not reader.keeps_alive
 
 
-def test_limits():
+def test_a_reply_with_an_oversized_head_or_body_raises_connection_error():
     assert read(ReplyReader(2), CHUNKED, 1).body == b"ab"
     for data in (PLAIN, CHUNKED, OK + b"X: " + b"x" * HEAD_BYTES_MAX):
         with pytest.raises(ConnectionError, match="more than 1 bytes"):

@@ -29,7 +29,7 @@ class FakeConnection:
     ("returned", "kept"),
     [([200], [200]), ([300], [256]), ([256, 200], [144, 144]), ([32] * 9, [32] * 9)],
 )
-def test_a_burst_keeps_its_connections_and_a_former_leader_makes_room(returned, kept):
+def test_the_idle_pool_keeps_a_bursts_connections_and_evicts_those_of_a_former_leader(returned, kept):
     pool, nodes = Pool(), [[FakeConnection() for _ in range(count)] for count in returned]
     for number, connections in enumerate(nodes):
         for connection in connections:
@@ -43,7 +43,7 @@ def test_a_burst_keeps_its_connections_and_a_former_leader_makes_room(returned, 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_blocking", [True, False])
-async def test_a_probe_for_the_leader_leaves_the_calls_their_connection(is_blocking):
+async def test_a_leader_probe_does_not_use_the_connection_of_ordinary_calls(is_blocking):
     async def tell_port(request):
         return web.json_response(request.transport.get_extra_info("peername")[1])
 

@@ -183,7 +183,7 @@ def next_of(items, interrupter):
 
 
 @pytest.mark.slow
-def test_a_watch_goes_on_from_its_last_event(changes, at_calls, monkeypatch):
+def test_an_interrupted_watch_resumes_after_its_last_event(changes, at_calls, monkeypatch):
     monkeypatch.setattr("dkv.client.watches.watching.STEADY_S", 0)
     monkeypatch.setattr("dkv.client.transport.pacing.PERMIT_S_MIN", 0)
     interrupter = Interrupter(TimeoutError, ["watches", "transport", "mutexes"], at_calls)  # Like a socket's.
@@ -217,7 +217,7 @@ def test_an_idle_watch_keeps_its_connection_through_an_interruption(changes, mon
     ("kind", "within", "times"),
     [(KeyboardInterrupt, "", 1), (TimeoutError, "transport", 1), (TimeoutError, "requests", 6)],
 )
-def test_a_scan_goes_on_from_its_last_item(changes, kind, within, times, at_calls):
+def test_an_interrupted_scan_resumes_after_its_last_item(changes, kind, within, times, at_calls):
     interrupter = Interrupter(kind, [within], at_calls, times)
     with Client(changes.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
@@ -227,7 +227,7 @@ def test_a_scan_goes_on_from_its_last_item(changes, kind, within, times, at_call
 
 
 @pytest.mark.slow
-def test_an_interrupted_block_leaves_its_lock_free(store, at_calls, monkeypatch):
+def test_an_interrupted_with_block_releases_its_lock(store, at_calls, monkeypatch):
     monkeypatch.setattr("dkv.client.locking.locks.RELEASE_TIMEOUT_S", PATIENCE_S)
     interrupter = Interrupter(KeyboardInterrupt, ["locking", "interruptions", "waits", "open_waits"], at_calls, 2)
     with Client(store.address, PATIENCE_S) as client:
@@ -253,7 +253,7 @@ def test_an_interrupted_block_leaves_no_ephemeral_key(node, at_calls, monkeypatc
             assert not node.seen or node.seen[-1].command["cmd"] == "delete", interrupter.place
 
 
-def test_only_a_with_statement_ends_a_block_by_dropping_its_exit(store):
+def test_dropping_a_reference_to_exit_outside_a_with_statement_keeps_the_lock_held(store):
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("a", ttl=600)
         unused = lock.__exit__
@@ -263,7 +263,7 @@ def test_only_a_with_statement_ends_a_block_by_dropping_its_exit(store):
         lock.__exit__(None, None, None)
 
 
-def test_a_block_in_a_generator_that_is_collected_keeps_its_lock_to_its_end(store):
+def test_a_lock_in_a_garbage_collected_generator_stays_held_until_its_block_exits(store):
     """If the guard ended the grant first, the block's ``__exit__`` could meet a successor's grant, and end that."""
     was_held = []
 
@@ -296,7 +296,7 @@ def test_ctrl_c_in_the_parser_is_raised_also_while_another_error_is_handled(kind
 
 
 @pytest.mark.plain
-def test_an_interrupted_call_keeps_no_place_among_the_calls_in_progress(store, at_calls):
+def test_an_interrupted_call_frees_its_admission_slot(store, at_calls):
     interrupter = Interrupter(KeyboardInterrupt, ("sync.py", "kernel/admission.py"), at_calls)
     with Client(store.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
@@ -306,7 +306,7 @@ def test_an_interrupted_call_keeps_no_place_among_the_calls_in_progress(store, a
         assert client._admission._queues
 
 
-def test_leaving_a_lock_calls_no_repr_in_which_ctrl_c_would_be_lost(store, monkeypatch):
+def test_releasing_a_lock_never_calls_repr_where_ctrl_c_could_be_swallowed(store, monkeypatch):
     shown = []
     monkeypatch.setattr(Entry, "__repr__", lambda _: shown.append("entry") or "")
     with Client(store.address, PATIENCE_S) as client, client.lock("a", ttl=600):
@@ -315,7 +315,7 @@ def test_leaving_a_lock_calls_no_repr_in_which_ctrl_c_would_be_lost(store, monke
 
 
 @pytest.mark.parametrize("name", ["dkv-send", "dkv-renewals"])
-def test_ctrl_c_while_a_thread_starts_is_not_taken_for_a_lack_of_threads(store, name, monkeypatch):
+def test_ctrl_c_during_thread_start_is_raised_and_not_mistaken_for_a_thread_limit(store, name, monkeypatch):
     start_really = threading.Thread.start
 
     def start(thread):
@@ -335,7 +335,7 @@ def test_ctrl_c_while_a_thread_starts_is_not_taken_for_a_lack_of_threads(store, 
         assert not store.holders
 
 
-def test_a_failed_start_of_a_thread_is_not_taken_for_the_error_that_is_being_handled():
+def test_a_failed_thread_start_raises_its_own_error_while_another_is_being_handled():
     try:
         raise LookupError
     except LookupError:

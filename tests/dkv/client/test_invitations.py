@@ -30,7 +30,7 @@ def cluster():
     return cluster
 
 
-def test_gets_go_to_the_leader_until_it_stops_inviting(cluster):
+def test_gets_go_to_the_leader_only_while_it_sends_the_read_here_header(cluster):
     assert servers(cluster)[A] >= 28
     cluster.run.after(0.1, partial(setattr, cluster, "invites", False))
     assert 15 <= servers(cluster)[A] <= 19
@@ -41,22 +41,22 @@ def test_gets_follow_a_new_leader(cluster):
     assert servers(cluster)[B] >= 17
 
 
-def test_an_invitation_ends_by_itself(cluster):
+def test_a_leaders_read_here_invitation_expires(cluster):
     assert servers(cluster, gap_s=2 * invitations.VALID_S)[A] < 20
 
 
-def test_gets_that_need_no_leader_are_spread(cluster):
+def test_gets_at_level_none_are_spread_over_all_nodes_despite_a_read_here_header(cluster):
     cluster.run.nodes.hear_invitation(A, {"x-dkv-read-here": "1"}, cluster.run.now)
     assert min(map(servers(cluster, calls.get("k", "none")).__getitem__, NODES)) >= 9
 
 
-def test_a_burst_is_spread(cluster):
+def test_a_burst_of_gets_beyond_the_invitation_limit_is_spread_over_all_nodes(cluster):
     cluster.run.nodes.hear_invitation(A, {"x-dkv-read-here": "1"}, cluster.run.now)
     served = servers(cluster, count=invitations.REQUESTS_MAX + 90, gap_s=0)
     assert (served[B], served[C]) == (30, 30)
 
 
-def test_a_leader_that_is_far_from_this_client_is_avoided(cluster):
+def test_gets_avoid_a_high_latency_leader_despite_its_read_here_header(cluster):
     cluster.delay_s[A] = 0.04
     cluster.run.nodes.hear_invitation(A, {"x-dkv-read-here": "1"}, cluster.run.now)
     assert servers(cluster)[A] <= 3

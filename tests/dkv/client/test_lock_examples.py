@@ -28,7 +28,7 @@ def run_example(words, page="python-client.md", **names):
     return names
 
 
-def test_a_request_hands_its_lock_to_a_job(store):
+def test_the_backup_example_hands_its_lock_from_a_request_to_a_background_job(store):
     may_end = threading.Event()
     with Client(store.address, PATIENCE_S) as client:
         lock = client.lock("backup", ttl=600)
@@ -41,7 +41,7 @@ def test_a_request_hands_its_lock_to_a_job(store):
 
 
 @pytest.mark.asyncio
-async def test_the_web_dependency_serves_more_requests_at_once_than_there_are_threads(store, monkeypatch):
+async def test_the_web_dependency_example_serves_more_concurrent_requests_than_threads(store, monkeypatch):
     monkeypatch.setenv("DKV_NODES", store.address)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
     names = run_example("def exclusive", AsyncClient=AsyncClient)
@@ -62,7 +62,9 @@ def two_threads():
 
 
 @pytest.mark.asyncio
-async def test_the_executor_example_releases_in_a_former_holders_thread(store, two_threads, monkeypatch):
+async def test_the_executor_example_releases_its_lock_from_a_thread_that_held_it_earlier(
+    store, two_threads, monkeypatch
+):
     first, second = two_threads
     threads = itertools.cycle([first, second, second, first])
 

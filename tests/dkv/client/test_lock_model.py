@@ -261,7 +261,7 @@ def test_a_shared_lock_differs_from_the_standard_one_only_by_its_rule(kind, monk
         ("tasks", Entries, "pass_over_lost", lambda entries: None),
     ],
 )
-def test_the_programs_find_a_broken_rule(kind, owner, name, broken, monkeypatch):
+def test_the_random_lock_programs_detect_each_injected_bug(kind, owner, name, broken, monkeypatch):
     monkeypatch.setattr(owner, name, broken)
     with pytest.raises(AssertionError):
         run_programs(kind, monkeypatch)

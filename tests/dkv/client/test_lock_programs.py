@@ -61,14 +61,14 @@ def assert_refused(method):
 # One user, and no overlap
 
 
-def test_a_single_leaders_thread_gets_the_newest_token(lock):
+def test_a_thread_started_by_the_only_holder_sees_the_newest_lock_token(lock):
     use_once(lock)
     with lock as held:
         assert in_thread(lambda: lock.token) == held.token
 
 
 @pytest.mark.asyncio
-async def test_a_single_leaders_lasting_task_gets_the_newest_token(async_lock):
+async def test_a_long_running_task_of_the_only_holder_sees_the_newest_lock_token(async_lock):
     leads_again = asyncio.Event()
 
     async def work():
@@ -85,7 +85,7 @@ async def test_a_single_leaders_lasting_task_gets_the_newest_token(async_lock):
 # Whoever has entered is served only for its own use
 
 
-def test_a_finished_thread_leaves_its_successors_grant_alone(lock):
+def test_a_thread_that_already_released_cannot_release_its_successors_grant(lock):
     lock.acquire()
     lock.release()
     successor = in_thread(lock.acquire)
@@ -94,13 +94,13 @@ def test_a_finished_thread_leaves_its_successors_grant_alone(lock):
     assert successor.is_held
 
 
-def test_a_former_holder_sees_its_successor_only_by_locked(lock):
+def test_a_former_holder_sees_is_held_false_and_locked_true_while_another_holds_the_lock(lock):
     use_once(lock)
     in_thread(lock.__enter__)
     assert (lock.is_held, lock.locked()) == (False, True)
 
 
-def test_a_holder_whose_lost_grant_was_cleared_away_cannot_release_the_next(lock, cluster):
+def test_a_holder_whose_grant_expired_cannot_release_the_next_holders_grant(lock, cluster):
     lock.acquire()
     cluster.expire()
     with pytest.raises(LockLost):
@@ -110,7 +110,7 @@ def test_a_holder_whose_lost_grant_was_cleared_away_cannot_release_the_next(lock
     assert successor.is_held
 
 
-def test_a_refused_thread_cannot_release(lock):
+def test_a_thread_whose_acquire_failed_cannot_release_the_lock(lock):
     held = in_thread(lock.acquire)
     assert not lock.acquire(blocking=False)
     assert_refused(lock.release)
@@ -118,7 +118,7 @@ def test_a_refused_thread_cannot_release(lock):
 
 
 @pytest.mark.asyncio
-async def test_a_holders_refused_task_cannot_release(async_lock):
+async def test_a_child_task_whose_acquire_failed_cannot_release_its_parents_lock(async_lock):
     async def child():
         assert not await async_lock.acquire(blocking=False)
         assert_refused(async_lock.release)
@@ -130,7 +130,7 @@ async def test_a_holders_refused_task_cannot_release(async_lock):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_blocking", [True, False])
-async def test_a_former_holders_late_task_is_not_served_for_the_successor(lock, async_lock, is_blocking):
+async def test_a_former_holders_child_task_cannot_use_the_next_holders_grant(lock, async_lock, is_blocking):
     shared = lock if is_blocking else async_lock
     has_passed_on = asyncio.Event()
 
@@ -153,7 +153,7 @@ async def test_a_former_holders_late_task_is_not_served_for_the_successor(lock, 
 
 
 @pytest.mark.asyncio
-async def test_entering_a_handle_makes_its_grant_ones_own_use(lock):
+async def test_entering_a_grant_handle_makes_its_token_available_through_the_lock_object(lock):
     use_once(lock)
     with in_thread(lock.acquire) as held:
         assert await asyncio.to_thread(lambda: lock.token) == held.token
@@ -162,7 +162,7 @@ async def test_entering_a_handle_makes_its_grant_ones_own_use(lock):
 # Others get no token, and may ask and release until uses overlap
 
 
-def test_an_outside_thread_sees_a_second_leader_but_gets_no_token(lock):
+def test_an_uninvolved_thread_sees_is_held_but_cannot_check_a_second_holders_grant(lock):
     in_thread(use_once, lock)
     in_thread(lock.__enter__)
     assert lock.is_held
@@ -170,13 +170,13 @@ def test_an_outside_thread_sees_a_second_leader_but_gets_no_token(lock):
 
 
 @pytest.mark.asyncio
-async def test_a_handler_checks_another_handlers_grant_only_the_first_time(lock):
+async def test_an_unrelated_task_can_check_the_first_grant_but_not_a_later_one(lock):
     for step in (lock.acquire, lock.check, lock.release, lock.acquire):
         await in_task(step)
     await in_task(assert_refused, lock.check)
 
 
-def test_a_grant_from_a_second_event_loop_is_checked_by_its_handle(lock):
+def test_a_grant_from_a_second_event_loop_can_be_checked_only_through_its_handle(lock):
     asyncio.run(call(use_once, lock))
     held = asyncio.run(call(lock.acquire))
     assert_refused(lock.check)
@@ -184,20 +184,20 @@ def test_a_grant_from_a_second_event_loop_is_checked_by_its_handle(lock):
 
 
 @pytest.mark.asyncio
-async def test_one_handler_starts_and_another_stops(async_lock, cluster):
+async def test_a_lock_acquired_in_one_task_can_be_released_in_another(async_lock, cluster):
     for step in (async_lock.acquire, async_lock.release) * 2:
         await in_task(step)
     assert cluster.released == [1, 2]
 
 
 @pytest.mark.asyncio
-async def test_a_task_acquires_and_releases_by_to_thread(lock, cluster):
+async def test_a_task_can_acquire_and_release_a_blocking_lock_through_to_thread(lock, cluster):
     for step in (lock.acquire, lock.release) * 2:
         await asyncio.to_thread(step)
     assert cluster.released == [1, 2]
 
 
-def test_before_an_overlap_a_late_timer_is_safe_only_with_the_handle(lock):
+def test_before_any_contention_a_late_release_spares_the_successor_only_via_the_handle(lock):
     """The object cannot tell this timer from a handler that stops the present holder."""
     first = lock.acquire()
     lock.release()
@@ -208,7 +208,7 @@ def test_before_an_overlap_a_late_timer_is_safe_only_with_the_handle(lock):
     assert not successor.is_held
 
 
-def test_after_an_overlap_a_late_timer_releases_nothing(lock):
+def test_after_contention_a_late_release_from_another_thread_releases_nothing(lock):
     with ThreadPoolExecutor(1) as thread, lock:
         successor = thread.submit(lock.acquire)
         eventually(lambda: len(lock._entries), 2)
@@ -218,7 +218,7 @@ def test_after_an_overlap_a_late_timer_releases_nothing(lock):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("raises", [False, True])
-async def test_a_task_that_was_refused_by_to_thread_cannot_release(cluster, raises):
+async def test_a_task_whose_acquire_through_to_thread_failed_cannot_release_the_lock(cluster, raises):
     lock = Lock(Terms.of("a", TTL_S, 0, ""), cluster.run, None, cluster)
     held = in_thread(lock.acquire)
     if raises:
@@ -231,7 +231,7 @@ async def test_a_task_that_was_refused_by_to_thread_cannot_release(cluster, rais
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_the_job_of_a_lost_grant_is_not_served_for_the_successor(lock, cluster, is_released):
+def test_after_a_lost_grant_another_thread_cannot_check_or_release_the_next_grant(lock, cluster, is_released):
     lost = in_thread(lock.acquire)
     cluster.expire()
     successor = in_thread(lock.acquire)
@@ -245,7 +245,7 @@ def test_the_job_of_a_lost_grant_is_not_served_for_the_successor(lock, cluster, 
 
 @pytest.mark.parametrize("limit", [{"blocking": False}, {"timeout": 0.01}])
 @pytest.mark.parametrize("serve", [in_thread, lambda work: work()], ids=["a thread each", "one scheduler"])
-def test_a_job_needs_the_handle_once_a_second_request_was_refused(lock, cluster, serve, limit):
+def test_after_a_failed_second_acquire_another_thread_needs_the_handle_to_release(lock, cluster, serve, limit):
     for _ in range(2):
         held = serve(lambda: lock.acquire(**limit))
         assert not serve(lambda: lock.acquire(**limit))
@@ -256,7 +256,7 @@ def test_a_job_needs_the_handle_once_a_second_request_was_refused(lock, cluster,
 
 
 @pytest.mark.asyncio
-async def test_a_job_in_a_task_needs_the_handle_to_release(async_lock, cluster):
+async def test_after_a_failed_second_acquire_a_child_task_needs_the_handle_to_release(async_lock, cluster):
     held = await async_lock.acquire()
     assert not await in_task(lambda: async_lock.acquire(blocking=False))
     await in_task(async_lock.check)

@@ -71,7 +71,7 @@ def terms(timeout: float | None = None, ttl: float = 9.0) -> Terms:
     return Terms.of("jobs", ttl, timeout, "me")
 
 
-def test_the_time_counts_from_before_the_request(clock: Clock) -> None:
+def test_a_locks_ttl_counts_from_before_the_request_was_sent(clock: Clock) -> None:
     tenure = Tenure(terms())
     cluster = Cluster(clock, (1.0, GrantReply(7, 9.0, 0.25)))
     locks.drive(tenure.taking(), cluster)
@@ -82,7 +82,7 @@ def test_the_time_counts_from_before_the_request(clock: Clock) -> None:
     assert not tenure.is_held
 
 
-def test_a_lock_that_came_late_is_renewed_before_it_is_entered(clock: Clock) -> None:
+def test_a_lock_whose_grant_arrived_late_is_renewed_before_its_block_is_entered(clock: Clock) -> None:
     tenure = Tenure(terms())
     cluster = Cluster(clock, (12.0, GrantReply(7, 9.0, 0.1)), (0.1, GrantReply(7, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster)
@@ -91,7 +91,7 @@ def test_a_lock_that_came_late_is_renewed_before_it_is_entered(clock: Clock) -> 
     assert tenure.renews_at == 1012 + 3
 
 
-def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
+def test_a_lock_lost_before_its_first_renewal_is_requested_again_with_a_new_id(clock: Clock) -> None:
     tenure = Tenure(terms())
     cluster = Cluster(
         clock, (12.0, GrantReply(7, 9.0, 0.1)), (0.1, LockLost("late")), (0, None), (0.1, GrantReply(9, 9.0, 0.0))
@@ -114,7 +114,7 @@ def test_lost_meanwhile_it_is_asked_for_anew(clock: Clock) -> None:
         (5, [(1, KeyboardInterrupt()), (0, Unreachable("a"))], ["PUT 5", "DELETE 0"]),
     ],
 )
-def test_who_does_not_get_it_leaves_the_queue(
+def test_a_failed_lock_acquisition_leaves_the_wait_queue(
     clock: Clock, timeout: float, script: list[tuple[float, Any]], asked: list[str]
 ) -> None:
     tenure, cluster = Tenure(terms(timeout)), Cluster(clock, *script)
@@ -124,7 +124,7 @@ def test_who_does_not_get_it_leaves_the_queue(
     assert not tenure.is_held
 
 
-def test_without_a_limit_any_outage_is_waited_out_and_told_once(clock: Clock) -> None:
+def test_a_lock_wait_without_timeout_outlasts_outages_and_warns_once_per_outage(clock: Clock) -> None:
     outage = [(25, Unreachable("refused")), (25, UnknownOutcome("silent")), (0, NoLeader("election"))] * 500
     warnings, pauses = [], []
     tenure = Tenure(terms(), warn=warnings.append)
@@ -134,7 +134,7 @@ def test_without_a_limit_any_outage_is_waited_out_and_told_once(clock: Clock) ->
     assert warnings == ["dkv: no node serves lock 'jobs'; still waiting. refused"] * 2
 
 
-def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
+def test_a_lock_wait_with_a_timeout_retries_during_an_outage_until_the_timeout(clock: Clock) -> None:
     cluster = Cluster(clock, *[(4, Unreachable("refused"))] * 3, (0, None))
     with pytest.raises(Unreachable):
         locks.drive(Tenure(terms(12), warn=len).taking(), cluster, lambda seconds: None)
@@ -142,14 +142,14 @@ def test_with_a_limit_an_outage_is_waited_out_until_then(clock: Clock) -> None:
     assert cluster.patience[:3] == pytest.approx([left_s + GRACE_S for left_s in (12, 8, 4)])
 
 
-def test_a_lock_whose_first_renewal_fails_is_not_entered(clock: Clock) -> None:
+def test_a_late_grant_whose_first_renewal_fails_is_requested_again(clock: Clock) -> None:
     tenure = Tenure(terms(), warn=len)
     cluster = Cluster(clock, (12.0, GrantReply(7, 9.0, 0.1)), (9, Unreachable("a")), (0.1, GrantReply(9, 9.0, 0.0)))
     locks.drive(tenure.taking(), cluster, lambda seconds: None)
     assert (tenure.token, tenure.is_held) == (9, True)
 
 
-def test_a_short_grant_is_entered_and_renewed_in_time_if_the_wait_has_no_time_to_renew_it(clock: Clock) -> None:
+def test_a_short_grant_is_used_and_renewed_later_if_the_wait_has_no_time_left(clock: Clock) -> None:
     tenure = Tenure(terms(0.2, ttl=300))
     locks.drive(tenure.taking(), Cluster(clock, (0.6, GrantReply(7, 10.0, 0.0)), (0.4, UnknownOutcome("silent"))))
     assert (tenure.token, tenure.held_until, tenure.renews_at) == (7, 1010, 1000 + 10 / 3)
@@ -157,14 +157,14 @@ def test_a_short_grant_is_entered_and_renewed_in_time_if_the_wait_has_no_time_to
     assert tenure.renews_at == 1101
 
 
-def test_a_waiter_asks_for_a_short_time_and_renews_for_the_whole(node: Any) -> None:
+def test_a_lock_waiter_requests_a_short_ttl_and_renews_to_the_full_ttl_once_granted(node: Any) -> None:
     node.script = [Answer(body=HELD), Answer(body={**HELD, "ttl": 3600}), Answer(body=GONE)]
     with Client(node.address) as client, client.lock("jobs", ttl=3600) as lock:
         assert lock.held_until > locks.now() + 3000
     assert [dict(parse_qsl(urlsplit(each.path).query))["ttl"] for each in node.seen[:2]] == ["10.000000", "3600.000000"]
 
 
-def test_a_silent_node_leaves_time_to_ask_another(clock: Clock) -> None:
+def test_a_lock_requests_timeout_leaves_time_to_try_a_second_node(clock: Clock) -> None:
     cluster = Cluster(clock, (0.1, GrantReply(7, 9.0, 0.0)))
     locks.drive(Tenure(terms()).taking(), cluster)
     assert cluster.patience[0] / 2 > locks.POLL_S
@@ -194,7 +194,7 @@ def hold(request: pytest.FixtureRequest, node: Any) -> Iterator[Any]:
     return run
 
 
-def test_taken_and_given_back(node: Any, hold: Any) -> None:
+def test_a_lock_is_requested_until_granted_and_released_under_the_same_holder_id(node: Any, hold: Any) -> None:
     node.script = [refusal("LOCKED"), Answer(body=HELD), Answer(body=GONE)]
     seen = []
     hold(lambda lock: seen.append((lock.token, lock.is_held)), timeout=30)
@@ -209,13 +209,13 @@ def test_taken_and_given_back(node: Any, hold: Any) -> None:
     assert first[2]["idempotency-key"] != second[2]["idempotency-key"]
 
 
-def test_nobody_enters_without_the_lock(node: Any, hold: Any) -> None:
+def test_the_with_block_is_not_entered_if_the_lock_is_refused(node: Any, hold: Any) -> None:
     node.script = [refusal("LOCKED")]
     with pytest.raises(Locked, match="It is LOCKED"):
         hold(lambda lock: pytest.fail("entered"), timeout=0)
 
 
-def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node, hold, clock, monkeypatch):
+def test_a_lock_is_renewed_every_third_of_its_ttl_and_a_loss_is_reported(node, hold, clock, monkeypatch):
     monkeypatch.setattr("dkv.client.locking.renewals.CLOCK_POLL_S", 0.01)
     first_renewal_at, second_renewal_at = clock.time + 3, clock.time + 6
     renewed_at = set()
@@ -246,7 +246,7 @@ def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node, hold, clo
     assert renewed_at == {first_renewal_at, second_renewal_at}
 
 
-def test_a_block_whose_lock_was_taken_away_ends_with_lock_lost(node: Any, clock: Clock) -> None:
+def test_a_with_block_whose_lock_was_revoked_raises_lock_lost_on_exit(node: Any, clock: Clock) -> None:
     async def work() -> None:
         async with AsyncClient(node.address) as client, client.lock("jobs", ttl=10):
             pass
@@ -258,7 +258,7 @@ def test_a_block_whose_lock_was_taken_away_ends_with_lock_lost(node: Any, clock:
         asyncio.run(work())
 
 
-def test_a_release_is_sent_again_under_its_id_and_so_gets_its_first_answer(node: Any, clock: Clock) -> None:
+def test_a_retried_lock_release_keeps_its_idempotency_key(node: Any, clock: Clock) -> None:
     node.script = [Answer(body=HELD), Answer(body=GONE, cut_to=0), Answer(body=GONE)]
     with Client(node.address) as client, client.lock("jobs", ttl=10):
         pass
@@ -266,14 +266,14 @@ def test_a_release_is_sent_again_under_its_id_and_so_gets_its_first_answer(node:
     assert taken != released[0] == released[1]
 
 
-def test_a_lock_that_expires_during_its_release_was_not_taken_away(clock: Clock) -> None:
+def test_a_lock_that_expires_during_its_release_is_not_reported_as_revoked(clock: Clock) -> None:
     tenure, cluster = Tenure(terms()), Cluster(clock, (0.0, GrantReply(7, 9.0, 0.0)), (10.0, False))
     locks.drive(tenure.taking(), cluster)
     locks.drive(tenure.giving_back(), cluster)
     assert not tenure.was_taken_away
 
 
-def test_an_error_of_the_block_itself_goes_first(node: Any, clock: Clock) -> None:
+def test_an_exception_in_the_with_block_takes_priority_over_lock_lost(node: Any, clock: Clock) -> None:
     node.script = [Answer(body=HELD), Answer(body=GONE)]
     with Client(node.address) as client:
         lock = client.lock("jobs", ttl=10)
@@ -300,7 +300,7 @@ def test_a_forked_child_does_not_hold_its_parents_lock(node: Any, monkeypatch: p
         lock.check()
 
 
-def test_one_object_is_one_holder(node: Any) -> None:
+def test_a_lock_object_is_not_reentrant_and_has_no_token_outside_its_block(node: Any) -> None:
     node.script = [Answer(body=HELD), Answer(body=GONE)]
     with Client(node.address) as client:
         lock = client.lock("jobs", ttl=10)
@@ -310,7 +310,7 @@ def test_one_object_is_one_holder(node: Any) -> None:
             _ = lock.token
 
 
-def test_a_task_that_is_cancelled_leaves_the_queue(node: Any) -> None:
+def test_a_cancelled_lock_waiter_leaves_the_queue(node: Any) -> None:
     node.script = [Answer(silent=True), Answer(body=GONE)]
 
     async def work() -> None:
@@ -326,7 +326,7 @@ def test_a_task_that_is_cancelled_leaves_the_queue(node: Any) -> None:
     assert [each.method for each in node.seen] == ["PUT", "DELETE"]
 
 
-def test_an_election_tells_who_leads(node: Any) -> None:
+def test_an_election_reports_its_leader_and_campaign_acquires_its_lock(node: Any) -> None:
     node.script = [Answer(body={"name": "jobs", "holder": {"label": "one", "token": 3, "ttl": 2.5}, "waiting": 1})]
     with Client(node.address) as client:
         election = client.election("jobs")

@@ -46,13 +46,13 @@ def named(node):
     return f"{NAME}:{node.address.partition(':')[2]}"
 
 
-def test_a_lookup_may_take_longer_than_connecting_may(node, connect, names):
+def test_a_dns_lookup_may_take_longer_than_the_connect_timeout(node, connect, names):
     names.is_awake.clear()
     threading.Timer(CONNECT_TIMEOUT_S + 0.2, names.is_awake.set).start()
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"
 
 
-def test_a_name_server_that_hangs_costs_the_timeout_and_one_thread(node, connect, names, monkeypatch):
+def test_calls_time_out_and_share_one_lookup_thread_while_the_name_server_hangs(node, connect, names, monkeypatch):
     monkeypatch.setattr(pool_sync, "SENDER_GRACE_S", 60)  # Only the connecting thread knows the reason.
     names.is_awake.clear()
     client = connect(named(node), timeout=0.1)
@@ -63,13 +63,13 @@ def test_a_name_server_that_hangs_costs_the_timeout_and_one_thread(node, connect
     assert names.asked <= 1
 
 
-def test_the_last_answer_serves_while_the_name_server_hangs(node, connect, names):
+def test_the_cached_address_is_used_while_the_name_server_hangs(node, connect, names):
     assert connect(named(node), timeout=60)("get", "k") == "v"
     names.is_awake.clear()
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"
 
 
-def test_a_new_answer_counts_at_once_and_only_a_clear_no_forgets_the_last(names, monkeypatch):
+def test_a_new_dns_answer_is_used_at_once_and_only_an_unknown_name_clears_the_cache(names, monkeypatch):
     monkeypatch.setattr(lookups, "LAST_ANSWER_AFTER_S", 60)
     seen = []
     for names.address, names.error in [("192.0.2.1", 0), ("192.0.2.2", 0), ("", socket.EAI_AGAIN)]:
@@ -81,7 +81,7 @@ def test_a_new_answer_counts_at_once_and_only_a_clear_no_forgets_the_last(names,
 
 
 @pytest.mark.asyncio
-async def test_neither_a_call_nor_a_watch_needs_a_thread_of_the_loop(node, names):
+async def test_calls_and_watches_work_while_the_event_loops_executor_is_fully_busy(node, names):
     node.script.append(Answer(body=b"id: t0\n\n", headers={"Content-Type": "text/event-stream"}))
     loop, is_over = asyncio.get_running_loop(), threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))

@@ -26,12 +26,12 @@ def after_timeout(failure, blocked_s, id="id"):
 
 @pytest.mark.parametrize("failure", [Failure.NOT_SENT, Failure.SILENT])
 @pytest.mark.parametrize(("blocked_s", "is_blamed"), [(0.2, True), (2.0, False)])
-def test_a_node_is_blamed_only_for_a_timeout_of_its_own(failure, blocked_s, is_blamed):
+def test_a_node_is_not_excluded_for_a_timeout_caused_by_a_blocked_event_loop(failure, blocked_s, is_blamed):
     nodes, step = after_timeout(failure, blocked_s)
     assert (nodes.is_excluded(A, 3.0), step.node != A) == (is_blamed, is_blamed)
 
 
-def test_a_write_without_an_id_is_not_sent_again_after_a_pause():
+def test_a_write_without_an_id_is_not_retried_after_the_event_loop_was_blocked():
     assert isinstance(after_timeout(Failure.SILENT, 3.0, id="")[1].error, UnknownOutcome)
 
 
@@ -39,7 +39,7 @@ def test_a_write_without_an_id_is_not_sent_again_after_a_pause():
     ("overloads", "sizes"),
     [("yynnnnn", [1024, 128, 128, 256, 512, 1024, 24]), ("y" * 18, [1024, *[OVERLOADED_CALLS_MIN] * 16, 24])],
 )
-def test_an_overloaded_loop_gets_fewer_calls_at_once_and_every_place_comes_back(overloads, sizes):
+def test_an_overloaded_event_loop_admits_fewer_concurrent_calls_and_leaks_no_slots(overloads, sizes):
     queue = Queue(SHARED_CALLS_MAX)
     running = [queue.enter() for _ in range(SHARED_CALLS_MAX)]
     queue.waiting.extend(Ticket(0.0, 5.0, lambda: running.append(True)) for _ in range(sum(sizes[1:])))
@@ -52,7 +52,7 @@ def test_an_overloaded_loop_gets_fewer_calls_at_once_and_every_place_comes_back(
 
 
 @pytest.mark.asyncio
-async def test_a_gather_that_blocks_the_loop_beyond_the_timeout_still_gets_its_waiting_calls_done(node, monkeypatch):
+async def test_queued_calls_still_succeed_after_the_event_loop_is_blocked_past_their_timeout(node, monkeypatch):
     monotonic = time.monotonic
 
     async def block():

@@ -56,7 +56,7 @@ def of_cluster(name, *answer, **more):
 
 @pytest.mark.parametrize(("gone", "every_s"), [(REFUSED, 1), (REFUSED, 6), (None, 6)])
 @pytest.mark.parametrize("seed", range(3))
-def test_all_members_are_replaced_one_by_one(seed, gone, every_s):
+def test_writes_keep_succeeding_while_all_members_are_replaced_one_by_one(seed, gone, every_s):
     cluster = Changing(seed, gone)
     for number in range(1, 13):
         cluster.run.after(number * every_s + 0.1, cluster.replace_oldest)
@@ -77,7 +77,7 @@ GONE = {
 
 @pytest.mark.parametrize("gone", GONE)
 @pytest.mark.parametrize("order", range(3))
-def test_addresses_are_asked_until_a_member_answers(gone, order):
+def test_member_discovery_probes_each_known_address_once_until_a_member_answers(gone, order):
     cluster = Changing(1, GONE[gone])
     run = cluster.run
     run.call(SET)
@@ -105,7 +105,7 @@ def test_an_outage_causes_few_probes():
 
 
 @pytest.mark.parametrize(("cluster", "known"), [("own", (A, B, C)), ("other", (A,))])
-def test_an_async_client_learns_the_members_that_its_renewals_find(cluster, known):
+def test_an_async_client_learns_the_members_discovered_by_its_renewal_thread(cluster, known):
     client = AsyncClient(A)
     client._session.nodes.cluster = "own"
     with client._blocking_client() as renewing:
@@ -153,7 +153,7 @@ def test_a_client_with_a_host_name_learns_the_members_only_if_the_name_is_a_memb
     assert nodes.is_direct == bool(learnt)
 
 
-def test_the_renewals_of_an_async_client_use_members_that_it_has_learnt_since_they_began():
+def test_the_renewal_thread_uses_members_that_the_async_client_discovered_later():
     client = AsyncClient(A)
     with client._blocking_client() as renewing:
         client._hear_members(reply(listing(A, B, C)))

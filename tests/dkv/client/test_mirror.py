@@ -91,7 +91,9 @@ def test_a_mirror_is_a_read_only_mapping_once_it_is_entered(scene: Scene) -> Non
     ],
     ids=["set", "delete", "expire", "delete_prefix"],
 )
-def test_a_change_replaces_the_snapshot(scene: Scene, change: bytes, result: dict[str, str]) -> None:
+def test_a_change_creates_a_new_mirror_snapshot_and_leaves_the_old_one_unchanged(
+    scene: Scene, change: bytes, result: dict[str, str]
+) -> None:
     stream = scene.open(a1="1", a2="2", b="3")
     before = scene.mirror.snapshot()
     stream.send(change)
@@ -99,7 +101,7 @@ def test_a_change_replaces_the_snapshot(scene: Scene, change: bytes, result: dic
     assert before == {"a1": "1", "a2": "2", "b": "3"}
 
 
-def test_half_of_a_batch_is_not_shown_and_is_fetched_again_after_a_break(scene: Scene) -> None:
+def test_a_mirror_hides_a_partial_batch_and_fetches_it_again_after_a_disconnect(scene: Scene) -> None:
     stream = scene.open(a="0", b="0")
     before = scene.mirror.snapshot()
     stream.send(event("t1", "a", "1", more=True))
@@ -125,7 +127,7 @@ def test_after_compacted_a_mirror_keeps_its_keys_until_it_has_scanned_again(scen
     assert scene.wait(rescanned) == {"b": "1", "c": "2"}
 
 
-def test_entering_scans_again_if_the_first_scan_is_too_old_to_watch_from(scene: Scene) -> None:
+def test_opening_a_mirror_scans_again_if_the_first_scan_is_too_old_to_watch_from(scene: Scene) -> None:
     entering = scene.driver.mirror("")
     scene.answer_scan("t0", a="0")
     scene.next_watch("t0").refuse(410, "COMPACTED")
@@ -134,7 +136,7 @@ def test_entering_scans_again_if_the_first_scan_is_too_old_to_watch_from(scene: 
     assert entering.result(PATIENCE_S) == {"a": "1"}
 
 
-def test_entering_raises_if_no_node_marks_the_ends_of_batches(kind: Any) -> None:
+def test_opening_a_mirror_raises_upgrade_pending_if_no_node_marks_batch_ends(kind: Any) -> None:
     with closing(ManualNodes(1)) as nodes, driver(kind, nodes.addresses) as made:
         scene = Scene(nodes, made)
         now = [0.0]
@@ -148,7 +150,9 @@ def test_entering_raises_if_no_node_marks_the_ends_of_batches(kind: Any) -> None
             entering.result(PATIENCE_S)
 
 
-def test_a_mirror_ignores_an_old_node_and_reports_it_as_trouble(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mirror_skips_a_node_of_an_older_version_and_reports_upgrade_pending(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.TROUBLE_S", 0.0)
     scene.open(a="0").connection.close()
     before = scene.mirror.snapshot()
@@ -169,7 +173,7 @@ def test_a_mirror_of_a_replaced_cluster_keeps_its_keys_and_ends(scene: Scene) ->
     assert scene.mirror == {"a": "0"}
 
 
-def test_leaving_the_block_ends_the_watch_and_the_waits(scene: Scene) -> None:
+def test_closing_a_mirror_ends_its_watch_and_fails_pending_waits(scene: Scene) -> None:
     stream = scene.open(a="0")
     waiting = scene.driver.start(scene.mirror.wait)
     scene.driver.leave(scene.mirror)

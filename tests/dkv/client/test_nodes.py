@@ -30,7 +30,7 @@ def make(*addresses: str) -> Nodes:
         ("http://[::1]:30001", "[::1]:30001"),
     ],
 )
-def test_addresses(text: str, address: str) -> None:
+def test_parse_address_normalizes_valid_addresses(text: str, address: str) -> None:
     assert parse_address(text) == parse_address(address) == address
 
 
@@ -55,7 +55,7 @@ def test_addresses(text: str, address: str) -> None:
         "[::1:1",
     ],
 )
-def test_what_is_no_address(text: str) -> None:
+def test_an_invalid_address_raises_an_error_with_an_example(text: str) -> None:
     with pytest.raises(ValueError, match=r"write it as 127\.0\.0\.1:30001"):
         parse_address(text)
 
@@ -71,7 +71,7 @@ def test_what_is_no_address(text: str) -> None:
         ("“n1:1”; [fe80::1%eth0]:2", ["n1:1", "[fe80::1%eth0]:2"]),
     ],
 )
-def test_several_addresses_as_people_keep_them(text: str, addresses: list[str]) -> None:
+def test_parse_addresses_accepts_common_list_formats(text: str, addresses: list[str]) -> None:
     assert parse_addresses(text) == addresses
 
 
@@ -84,25 +84,25 @@ def test_several_addresses_as_people_keep_them(text: str, addresses: list[str]) 
         ("fe80::1:30001", "an IPv6 address needs brackets"),
     ],
 )
-def test_what_is_wrong_with_an_address_is_named(text: str, cause: str) -> None:
+def test_the_error_for_an_invalid_address_list_states_the_cause(text: str, cause: str) -> None:
     with pytest.raises(ValueError) as caught:
         parse_addresses(text)
     assert cause in str(caught.value)
 
 
-def test_round_robin_reaches_all() -> None:
+def test_round_robin_chooses_every_node_once_per_round() -> None:
     nodes = make(A, A, B, C)
     assert nodes.known == (A, B, C)
     for _ in range(3):
         assert {nodes.choose(0.0, at_leader=False) for _ in range(3)} == {A, B, C}
 
 
-def test_clients_begin_anywhere() -> None:
+def test_each_client_starts_at_a_random_node() -> None:
     first = {Nodes([A, B, C], random.Random(seed)).choose(0.0, at_leader=False) for seed in range(20)}
     assert first == {A, B, C}
 
 
-def test_excluded_nodes_come_last_and_come_back() -> None:
+def test_an_excluded_node_is_chosen_last_until_its_exclusion_ends() -> None:
     nodes = make()
     nodes.exclude(A, 0.0)
     nodes.exclude(B, 0.5)
@@ -115,7 +115,7 @@ def test_excluded_nodes_come_last_and_come_back() -> None:
     assert nodes.choose(0.9, at_leader=False) == C
 
 
-def test_the_leader_serves_what_only_it_can() -> None:
+def test_the_known_leader_is_preferred_only_for_calls_that_need_the_leader() -> None:
     nodes = make()
     assert nodes.learn(LeaderHint("n2", f"http://{B}")) == B
     assert [nodes.choose(0.0, at_leader=True) for _ in range(3)] == [B, B, B]
@@ -132,7 +132,7 @@ def test_the_leader_serves_what_only_it_can() -> None:
     assert nodes.leader == C
 
 
-def test_hints_teach_new_nodes_up_to_a_limit() -> None:
+def test_leader_hints_add_new_nodes_up_to_a_limit() -> None:
     nodes = make(A)
     assert nodes.learn(LeaderHint("n9", "somewhere")) is None
     for port in range(2, 200):
@@ -140,7 +140,7 @@ def test_hints_teach_new_nodes_up_to_a_limit() -> None:
     assert len(nodes) == NODES_MAX
 
 
-def test_an_old_version_cannot_draw_a_client_out_of_a_recovered_cluster() -> None:
+def test_a_client_never_mixes_a_recovered_cluster_with_nodes_that_send_no_cluster_id() -> None:
     old, recovered = {"x-dkv-term": "3"}, {"x-dkv-term": "4", "x-dkv-cluster": "c2; origin=c1"}
     for first, second in ((old, recovered), (recovered, old)):
         nodes = Nodes(["n1:1"], random.Random(0))

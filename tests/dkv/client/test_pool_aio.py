@@ -56,7 +56,7 @@ async def echoing():
             await asyncio.gather(*echo.connections)
 
 
-async def test_tasks_take_turns_on_a_connection_until_it_has_rested_too_long(monkeypatch):
+async def test_tasks_reuse_one_connection_until_it_has_been_idle_too_long(monkeypatch):
     async with echoing() as echo:
         replies = await asyncio.gather(*(echo.ask(f"/{number}") for number in range(20)))
         assert [reply.body for reply in replies] == [b"/%d" % number for number in range(20)]
@@ -66,7 +66,7 @@ async def test_tasks_take_turns_on_a_connection_until_it_has_rested_too_long(mon
         assert len(echo.connections) == 2
 
 
-async def test_a_late_reply_answers_nobody_else():
+async def test_a_late_reply_is_never_delivered_to_another_request():
     async with echoing() as echo:
         late = echo.ask("/late")
         await echo.is_asked.wait()
@@ -76,7 +76,7 @@ async def test_a_late_reply_answers_nobody_else():
         assert (await echo.ask("/b")).body == b"/b"
 
 
-async def test_only_what_has_not_left_counts_as_not_sent(dead_address):
+async def test_a_failure_counts_as_not_sent_only_if_the_request_was_never_written(dead_address):
     async with echoing() as echo:
         for node in (dead_address, "ä" * 100 + ":1"):
             assert (await echo.ask("/", node=node)).failure is Failure.NOT_SENT

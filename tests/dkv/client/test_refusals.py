@@ -163,17 +163,17 @@ def test_a_refusal_delays_no_call_outside_its_reach(name):
         ("NO_SPACE", "set", set()),
     ],
 )
-def test_within_its_reach_the_node_is_spared(name, refused, delayed):
+def test_a_refusal_makes_exactly_the_calls_in_its_scope_avoid_the_node(name, refused, delayed):
     assert {other for other in CALLS if after(name, refused, True).avoids_a(other)} == delayed
 
 
 @pytest.mark.plain
-def test_a_reach_that_is_too_wide_is_found(monkeypatch):
+def test_the_scope_test_detects_a_refusal_rule_that_is_too_wide(monkeypatch):
     monkeypatch.setitem(RULES, "BUSY", Rule(Reach.NODE, Reaction.ELSEWHERE))
     with pytest.raises(AssertionError, match="after a refused"):
         test_a_refusal_delays_no_call_outside_its_reach("BUSY")
 
 
-def test_the_table_has_each_retryable_error_and_this_test_each_kind():
+def test_every_retryable_error_has_a_rule_and_every_call_kind_is_tested():
     assert {code for code, error in ERRORS.items() if error.retryable} <= RULES.keys() <= ERRORS.keys()
     assert {kind for kind, _, _ in CALLS.values()} == set(Kind)

@@ -50,7 +50,7 @@ def test_releases_beyond_the_limit_are_admitted_in_order(queue):
     assert (gone.is_admitted, second.is_admitted, third.is_admitted) == (False, True, False)
 
 
-def test_a_release_that_never_left_frees_its_place_once_it_is_dropped(queue):
+def test_an_unsent_release_frees_its_queue_slot_when_it_is_garbage_collected(queue):
     entered(queue, IN_FLIGHT_MAX)
     assert entered(queue, 1)[0].is_admitted
 
@@ -95,7 +95,7 @@ def test_a_failed_release_is_retried_only_while_others_succeed(queue, clock, err
     assert failing(queue, clock, errors, others_succeed=others_succeed) == end
 
 
-def test_a_burst_of_threads_is_released_although_it_takes_longer_than_the_timeout(queue, clock, monkeypatch):
+def test_a_burst_of_releases_from_threads_succeeds_even_if_it_outlasts_the_timeout(queue, clock, monkeypatch):
     def attempt(timeout_s):
         time.sleep(0.001)
         clock.now += TIMEOUT_S / 2
@@ -107,7 +107,7 @@ def test_a_burst_of_threads_is_released_although_it_takes_longer_than_the_timeou
 
 
 @pytest.mark.asyncio
-async def test_a_burst_of_tasks_is_released_although_starting_it_takes_longer_than_the_timeout(queue, clock):
+async def test_a_burst_of_releases_from_tasks_succeeds_even_if_starting_it_outlasts_the_timeout(queue, clock):
     async def attempt(timeout_s):
         deadline = clock.now + timeout_s
         await asyncio.sleep(0)
@@ -124,7 +124,7 @@ async def test_a_burst_of_tasks_is_released_although_starting_it_takes_longer_th
 
 
 @pytest.mark.asyncio
-async def test_a_burst_at_an_unreachable_cluster_ends_after_one_timeout(queue, clock):
+async def test_a_burst_of_releases_to_an_unreachable_cluster_fails_after_one_timeout(queue, clock):
     attempts = []
 
     async def attempt(timeout_s):
@@ -155,14 +155,14 @@ def test_a_release_is_logged_only_if_it_fails(node, caplog, warning, fails):
     assert [warning in message for message in caplog.messages] == [True] * fails
 
 
-def test_a_try_for_a_lock_asks_for_its_full_ttl_only_once_it_has_the_lock(node):
+def test_a_non_blocking_acquire_requests_the_full_ttl_only_after_it_has_the_lock(node):
     node.script = [KEPT, Answer(body={"token": 7, "ttl": 600.0, "waited": 0.0})]
     with Client(node.address) as client, client.lock("a", ttl=600).acquire(blocking=False):
         asked, renewed = (parse_qs(urlsplit(each.path).query) for each in node.seen)
     assert (float(asked["ttl"][0]), float(renewed["ttl"][0]), renewed["token"]) == (WAITING_TTL_S, 600, ["7"])
 
 
-def test_cancelled_releases_share_a_queue_in_which_they_do_not_wait_for_the_event_loop():
+def test_cancelled_releases_share_a_queue_separate_from_that_of_the_event_loop():
     client = AsyncClient("127.0.0.1:1")
     call = give_back("a", "me")
     one, other = (client._blocking_client()._session.release_queue(call) for _ in range(2))

@@ -82,7 +82,7 @@ def cluster():
 
 
 @pytest.mark.slow
-def test_what_stalls_takes_a_limited_number_of_threads_and_delays_no_other_queue(cluster):
+def test_stalled_renewals_use_a_limited_number_of_threads_and_delay_no_other_queue(cluster):
     for number in range(LOCK_CREW.most + 20):
         cluster.keep(Lease(f"s{number}", is_lock=True))
         eventually(lambda: len(cluster.stalled), min(number + 1, LOCK_CREW.most))
@@ -95,7 +95,7 @@ def test_what_stalls_takes_a_limited_number_of_threads_and_delays_no_other_queue
     assert len(cluster.stalled) == 1 + LOCK_CREW.most + LOSS_CREW.most
 
 
-def test_no_lock_waits_behind_those_that_hang(cluster):
+def test_a_lock_is_renewed_while_many_other_lock_renewals_hang(cluster):
     with cluster.renewals._lock:
         for number in range(100):
             cluster.keep(Lease(f"s{number}", is_lock=True))
@@ -104,7 +104,7 @@ def test_no_lock_waits_behind_those_that_hang(cluster):
     eventually(lambda: healthy.renewals > 5, True)
 
 
-def test_no_key_waits_behind_a_batch_of_its_group_that_hangs(cluster):
+def test_a_key_renewal_starts_while_an_earlier_batch_for_its_group_hangs(cluster):
     cluster.keep(Lease("s"))
     eventually(lambda: len(cluster.stalled), 1)
     cluster.keep(Lease("s2"))
@@ -136,18 +136,18 @@ def test_a_renewal_gets_past_a_frozen_node_behind_balancers(addresses):
 
 
 @pytest.mark.parametrize(("delay_s", "requests_max"), [(0.005, 1), (0.15, 1.5), (3.0, 16)])
-def test_copies_spare_a_quick_cluster_and_do_not_starve_a_slow_one(delay_s, requests_max):
+def test_duplicate_renewal_requests_stay_few_for_both_fast_and_slow_clusters(delay_s, requests_max):
     run, _ = behind_a_balancer(lambda rng: delay_s, NODES[:1], 50)
     assert sum(send.request.method == "PUT" for send in run.sent) <= 50 * requests_max
 
 
-def test_a_loss_is_reported_while_its_renewal_hangs(cluster):
+def test_a_lock_loss_is_reported_even_while_its_renewal_hangs(cluster):
     lost = threading.Event()
     cluster.keep(Lease("s", is_lock=True, end=time.monotonic() + 0.1, on_lost=lost.set))
     assert lost.wait(PATIENCE_S)
 
 
-def test_keys_share_batches_and_a_forbidden_one_fails_alone():
+def test_key_renewals_are_batched_and_a_forbidden_key_fails_alone():
     cluster, leases = Cluster(), [Lease("f"), *(Lease(f"a{number}") for number in range(3000))]
     errors = {lease.name: type(error) for lease, error in renew_together(leases, cluster.run) if error}
     assert errors == {"f": Forbidden}
@@ -156,7 +156,7 @@ def test_keys_share_batches_and_a_forbidden_one_fails_alone():
     assert max(cluster.sizes) <= BATCH_COMMANDS_MAX
 
 
-def test_late_renewals_share_batches_and_end_with_the_stall(cluster):
+def test_overdue_renewals_are_batched_on_the_fallback_path_until_the_stall_ends(cluster):
     other_way, leases = Cluster(), [Lease(f"s{number}") for number in range(100)]
     other_way.resume.set()
     for lease in leases:
@@ -185,7 +185,7 @@ def pass_time(monkeypatch):
     return times.append
 
 
-def test_locks_share_one_request_and_a_lost_one_ends_alone(node, pass_time):
+def test_lock_renewals_share_one_request_and_a_lost_lock_does_not_affect_the_others(node, pass_time):
     node.script = [KEPT] * 3 + [conftest.Answer(body={"renewed": [KEPT.body, None, KEPT.body]}), KEPT]
     with Client(node.address) as client:
         first, lost, last = (client.lock(name, ttl=600, timeout=0).acquire() for name in "abc")
@@ -200,7 +200,7 @@ class Name(str):
     pass
 
 
-def test_a_lock_that_is_soon_due_joins_a_batch(node, pass_time):
+def test_a_lock_that_is_almost_due_for_renewal_joins_the_current_batch(node, pass_time):
     node.script, held = [KEPT] * 3 + [conftest.Answer(body={"renewed": [KEPT.body] * 2}), KEPT], []
     with Client(node.address) as client:
         for taken_at in (0.0, 90.0, 110.0):
@@ -212,7 +212,7 @@ def test_a_lock_that_is_soon_due_joins_a_batch(node, pass_time):
             each.release()
 
 
-def test_a_forbidden_lock_does_not_end_the_batches():
+def test_a_forbidden_reply_does_not_disable_batched_lock_renewals():
     call = locks.renew_several([locks.renew(name, "me", 10, 7) for name in "ab"])
     assert call.parse_refused(reply({"error": "No.", "code": "FORBIDDEN", "outcome": "not_applied"}, 403)) is None
 
@@ -229,7 +229,7 @@ def test_locks_are_renewed_one_by_one_where_a_batch_is_refused(node, pass_time, 
 
 
 @pytest.mark.parametrize("block", BLOCKS)
-def test_a_renewal_that_hangs_is_sent_again_at_half_of_the_time(node, block, pass_time, monkeypatch):
+def test_a_hanging_renewal_is_sent_again_at_half_of_the_ttl(node, block, pass_time, monkeypatch):
     node.script, hangs, resume = [KEPT], threading.Event(), threading.Event()
     ask = Client._ask
 

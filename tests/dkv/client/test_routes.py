@@ -78,7 +78,7 @@ def world() -> World:
     return world
 
 
-def test_each_write_goes_to_its_leader_at_once(world: World) -> None:
+def test_each_write_goes_directly_to_the_leader_of_its_keys_group(world: World) -> None:
     for group, keys in KEYS.items():
         assert [world.set(key) for key in keys] == [[world.leaders[group]]] * len(keys)
         commands = [{"cmd": "delete", "key": keys[0]}]
@@ -86,17 +86,17 @@ def test_each_write_goes_to_its_leader_at_once(world: World) -> None:
             assert world.way(call, attempts=1) == [world.leaders[group]]
 
 
-def test_reads_go_round_the_replicas(world: World) -> None:
+def test_reads_rotate_over_the_replicas_of_the_keys_group(world: World) -> None:
     assert sorted(world.way(calls.get(KEYS[2][0], "linearizable")) for _ in range(4)) == [[B], [B], [C], [C]]
 
 
-def test_one_group_costs_nothing() -> None:
+def test_an_unsharded_cluster_needs_no_routing_table_request() -> None:
     world = World(A)
     world.version = 0
     assert [world.set("k") for _ in range(3)] == [[A]] * 3
 
 
-def test_a_redirect_mends_its_slot_and_renews_the_table(world: World) -> None:
+def test_a_redirect_corrects_the_route_of_its_slot_and_refreshes_the_routing_table(world: World) -> None:
     first, second, *_ = KEYS[2]
     world.leaders[2] = C
     assert [world.set(first), world.set(second)] == [[B, C], ["table", C]]
@@ -104,13 +104,13 @@ def test_a_redirect_mends_its_slot_and_renews_the_table(world: World) -> None:
     assert [world.set(first), world.set(first)] == [[C, B], [B]], "the table was asked for a moment ago"
 
 
-def test_a_higher_version_renews_the_table(world: World) -> None:
+def test_a_higher_shard_version_in_a_reply_refreshes_the_routing_table(world: World) -> None:
     key = KEYS[1][0]
     world.slots[slot_of(key)], world.version = 3, 2
     assert [world.set(key), world.set(key)] == [[A], ["table", C]]
 
 
-def test_a_dead_leader_is_replaced(world: World) -> None:
+def test_a_dead_group_leader_triggers_a_table_refresh_that_finds_the_new_leader(world: World) -> None:
     world.dead, world.leaders[2] = B, C
     assert world.set(KEYS[2][0])[0] == B
     assert world.set(KEYS[2][1]) == ["table", C]
@@ -122,7 +122,7 @@ def test_a_group_without_a_leader_does_not_hold_up_the_others(world: World) -> N
     assert [world.set(KEYS[3][0]), world.set(KEYS[1][0])] == [["table", C], [A]]
 
 
-def test_a_client_behind_a_load_balancer_stays_there() -> None:
+def test_a_client_behind_a_load_balancer_keeps_sending_to_the_balancer() -> None:
     world = World(front := "127.0.0.1:80")
     world.relays = front
     assert [world.set(key) for key in KEYS[2][:3]] == [[front], ["table", front], [front]]
@@ -132,13 +132,15 @@ def test_a_client_behind_a_load_balancer_stays_there() -> None:
     "event",
     [Failed(Failure.SILENT, ""), Reply(502, {}, b"\xff"), Reply(200, {}, b'{"version":1,"slots":[1],"groups":[]}')],
 )
-def test_a_write_needs_no_table_and_spends_no_attempt_on_it(event: Event) -> None:
+def test_a_failed_routing_table_request_neither_fails_a_write_nor_uses_an_attempt(event: Event) -> None:
     world = World(A)
     world.broken_table = event
     assert [world.set(KEYS[2][0], attempts=1) for _ in range(3)] == [[A], ["table", A], [A]]
 
 
-def test_both_clients_route_and_take_no_revision_for_an_index(connect: Any, node: Any, other_node: Any) -> None:
+def test_both_clients_route_by_slot_and_never_use_a_revision_as_the_session_index(
+    connect: Any, node: Any, other_node: Any
+) -> None:
     world, scripted = World(A), type(node.script[0])
     world.leaders = {1: node.address, 2: other_node.address}
     done = scripted(200, ANSWER, {"X-DKV-Shards": "1", "X-DKV-Index": "3"})

@@ -36,7 +36,7 @@ def queries(node: Any) -> list[dict[str, str]]:
     return [dict(parse_qsl(urlsplit(seen.path).query)) for seen in node.seen]
 
 
-def test_pages_follow_each_other(node: Any, connect: Connect) -> None:
+def test_a_scan_requests_each_page_with_the_token_of_the_previous_page(node: Any, connect: Connect) -> None:
     node.script = [page(node, "é/a", "é/b", next="t1"), page(node, next="t2"), page(node, "é/c", ttl=1.5)]
     found = collect(connect(node.address), "scan", "é/", page_size=2)
     assert found == [
@@ -51,13 +51,13 @@ def test_pages_follow_each_other(node: Any, connect: Connect) -> None:
     ]
 
 
-def test_keys_alone(node: Any, connect: Connect) -> None:
+def test_keys_requests_a_scan_without_values(node: Any, connect: Connect) -> None:
     node.script = [page(node, "a", "b", val=None)]
     assert collect(connect(node.address, level="none"), "keys", after="A&b") == ["a", "b"]
     assert queries(node) == [{"limit": "1000", "after": "A&b", "keys": "1", "level": "none"}]
 
 
-def test_a_page_is_asked_for_again_like_any_read(node: Any, other_node: Any, connect: Connect) -> None:
+def test_a_scan_page_refused_as_busy_is_retried(node: Any, other_node: Any, connect: Connect) -> None:
     answer = type(node.script[0])
     busy = answer(429, {"error": "Full.", "code": "BUSY", "outcome": "not_applied", "retryable": True})
     for each in (node, other_node):
@@ -65,7 +65,7 @@ def test_a_page_is_asked_for_again_like_any_read(node: Any, other_node: Any, con
     assert len(collect(connect(node.address, other_node.address, timeout=20), "scan")) == 1
 
 
-def test_pages_of_one_state_are_at_one_node(node: Any, other_node: Any, connect: Connect) -> None:
+def test_all_pages_of_a_snapshot_scan_come_from_the_same_node(node: Any, other_node: Any, connect: Connect) -> None:
     for each in (node, other_node):
         each.script = [page(each, "a", next="t1"), page(each, "b", next="t2"), page(each, "c")]
     client = connect(node.address, other_node.address)
@@ -77,7 +77,7 @@ def test_pages_of_one_state_are_at_one_node(node: Any, other_node: Any, connect:
     assert {query["snapshot"] for each in (node, other_node) for query in queries(each)} == {"1"}
 
 
-def test_a_state_that_is_no_longer_kept_ends_the_scan(node: Any, connect: Connect) -> None:
+def test_a_snapshot_scan_raises_compacted_if_its_snapshot_is_gone(node: Any, connect: Connect) -> None:
     gone = {"error": "Begin again.", "code": "COMPACTED", "outcome": "not_applied", "retryable": False}
     node.script = [page(node, "a", next="t1"), type(node.script[0])(410, gone)]
     with pytest.raises(Compacted, match="Begin again"):
@@ -88,7 +88,7 @@ def test_a_state_that_is_no_longer_kept_ends_the_scan(node: Any, connect: Connec
 @pytest.mark.parametrize(
     "body", [{"items": [{"key": "a", "revision": 1}], "next": None, "token": ""}, {"items": 5}, []]
 )
-def test_what_is_no_page_is_never_taken_for_one(node: Any, connect: Connect, body: Any) -> None:
+def test_a_malformed_scan_page_raises_internal_error(node: Any, connect: Connect, body: Any) -> None:
     node.script = [type(node.script[0])(200, body)]
     with pytest.raises(InternalError, match="garbage"):
         collect(connect(node.address, timeout=60, retry=Retry(1)), "scan")
@@ -97,7 +97,9 @@ def test_what_is_no_page_is_never_taken_for_one(node: Any, connect: Connect, bod
 @pytest.mark.parametrize(
     "arguments", [{"page_size": 0}, {"page_size": 1001}, {"prefix": b"a"}, {"prefix": "\ud800"}, {"after": 5}]
 )
-def test_arguments_that_no_node_would_take(node: Any, connect: Connect, arguments: Any) -> None:
+def test_invalid_scan_arguments_are_refused_before_anything_is_sent(
+    node: Any, connect: Connect, arguments: Any
+) -> None:
     with pytest.raises(BadArgument):
         collect(connect(node.address), "scan", **arguments)
     assert node.seen == []

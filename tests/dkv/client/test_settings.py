@@ -41,7 +41,7 @@ def described(client):
 
 
 @both
-def test_from_env_reads_what_the_commands_read(kind, variables, monkeypatch):
+def test_from_env_reads_the_same_environment_variables_as_the_cli(kind, variables, monkeypatch):
     assert {option.envvar for option in key_commands()[0].params} - {None} == variables.keys()
     assert described(kind.from_env()) == (("a:1", "b:2"), "first", variables["DKV_TLS_CA"])
     assert described(kind.from_env(nodes="c:3", token=None, ca=None)) == (("c:3",), None, None)
@@ -52,14 +52,14 @@ def test_from_env_reads_what_the_commands_read(kind, variables, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["DKV_NODES", "DKV_TOKEN_FILE", "DKV_TLS_CA"])
-def test_a_wrong_variable_is_refused(variables, monkeypatch, name):
+def test_from_env_raises_bad_argument_for_an_invalid_variable(variables, monkeypatch, name):
     monkeypatch.setenv(name, "nowhere")
     with pytest.raises(BadArgument, match="nowhere"):
         Client.from_env()
 
 
 @both
-def test_a_pickle_has_the_settings_and_draws_its_own_ids(kind, variables):
+def test_an_unpickled_client_keeps_its_settings_and_generates_distinct_ids(kind, variables):
     more = {"session": True, "spread_reads": True, "process": 4, "token": "t", "ca": variables["DKV_TLS_CA"]}
     client = kind("a:1,b:2", 7, "weak", Retry(3), print, rng=random.Random(1), **more)
     copies = [pickle.loads(pickle.dumps(client)) for _ in range(2)]
@@ -76,7 +76,7 @@ class Prefixed(Client):
 
 
 @both
-def test_a_pickle_has_the_attributes_of_the_program_and_none_of_the_client(kind):
+def test_pickled_state_contains_user_attributes_but_no_client_internals(kind):
     client = kind("a:1")
     client.lock("a")
     client.colour = "green"
@@ -100,20 +100,20 @@ class WithState(Client):
 
 
 @pytest.mark.parametrize(("kind", "stream"), [(WithSlot, None), (WithState, sys.stdout)], ids=["slots", "state"])
-def test_a_subclass_decides_what_is_pickled_of_it(kind, stream):
+def test_a_subclass_can_control_which_of_its_attributes_are_pickled(kind, stream):
     client = kind("a:1")
     client.colour, client.stream = "green", stream
     assert pickle.loads(pickle.dumps(client)).colour == copy.copy(client).colour == "green"
 
 
-def test_a_pickle_keeps_tls_or_is_refused():
+def test_pickling_keeps_tls_enabled_and_refuses_a_client_with_an_ssl_context():
     assert pickle.loads(pickle.dumps(Client("https://a")))._session.tls is not None
     with pytest.raises(TypeError, match="ca="):
         pickle.dumps(Client("a:1", ca=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)))
 
 
 @pytest.mark.slow
-def test_a_client_in_use_goes_to_a_spawned_process(node):
+def test_a_client_in_use_can_be_passed_to_a_spawned_process(node):
     with (
         Client(node.address, 60, process=3) as client,
         ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool,
@@ -123,14 +123,14 @@ def test_a_client_in_use_goes_to_a_spawned_process(node):
     assert (pid > 0, process) == (True, 3)
 
 
-def test_get_has_a_default_for_a_missing_key_alone(node, connect):
+def test_get_returns_its_default_only_for_a_missing_key(node, connect):
     client = connect(node.address)
     node.script = [Answer(body={"val": "", "revision": 1}), Answer(404, {"error": "No.", "code": "KEY_NOT_FOUND"})]
     assert [client("get", "k", default=5), client("get", "k", default=5), client("get", "k")] == ["", 5, None]
 
 
 @pytest.mark.slow
-def test_a_real_nodes_advice_names_pythons_arguments(tmp_path):
+def test_lock_errors_name_python_arguments_in_the_client_and_options_in_the_cli(tmp_path):
     with closing(Process(tmp_path, "n1")) as node:
         address = node.wait_ready().ready["rest"]
         with Client(address, PATIENCE_S) as client, client.lock("a", ttl=600):
@@ -158,7 +158,7 @@ AsyncClient.from_env(level="none").lock("a", on_lost=stop)
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_manuals_examples_pass_mypy_and_slips_do_not(tmp_path):
+def test_the_manuals_examples_pass_mypy_and_deliberate_mistakes_fail_it(tmp_path):
     (tmp_path / "slips.py").write_text(SLIPS)
     for page in ("README.md", *(f"dkv/docs/{name}.md" for name in ("python-client", "recipes"))):
         blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)

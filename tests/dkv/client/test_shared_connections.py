@@ -77,7 +77,7 @@ def ends(outcomes):
 
 
 @pytest.mark.parametrize("announcement", [DIRECT, THROUGH_HAPROXY, b""], ids=["node", "haproxy", "old node"])
-async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypatch, announcement):
+async def test_a_burst_shares_a_connection_only_if_the_node_announces_pipelining(monkeypatch, announcement):
     paths, announces = [f"/{number}" for number in range(50)], announcement == DIRECT
     async with serving(monkeypatch, announcement=announcement, unshared=4) as node:
         assert ends(await asyncio.gather(*map(node.ask, paths))) == paths
@@ -85,7 +85,7 @@ async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypa
         assert not announces or len(node.tasks) == 5
 
 
-async def test_few_calls_of_a_burst_dial_when_the_first_reply_is_a_little_late(monkeypatch):
+async def test_a_burst_opens_few_connections_when_the_first_reply_is_slightly_late(monkeypatch):
     async def wait(heard, timeout_s):
         if timeout_s > pool_aio.ANNOUNCEMENT_S:
             await heard.wait()
@@ -97,7 +97,7 @@ async def test_few_calls_of_a_burst_dial_when_the_first_reply_is_a_little_late(m
         assert 4 < sum(group is None for _, group in node.seen) <= pool_aio.DIALS_PER_ANNOUNCEMENT
 
 
-async def test_a_group_that_stalls_delays_no_other_and_each_call_has_its_own_end(monkeypatch):
+async def test_a_stalled_group_delays_no_other_and_pipelined_calls_time_out_independently(monkeypatch):
     async with serving(monkeypatch) as node:
         stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 2), node.ask("/d")
         await node.is_stalled.wait()
@@ -108,7 +108,7 @@ async def test_a_group_that_stalls_delays_no_other_and_each_call_has_its_own_end
         assert ends([await stalled, await patient]) == ["/stall", "/d"]
 
 
-async def test_no_more_are_sent_than_the_node_has_announced(monkeypatch):
+async def test_no_more_requests_are_pipelined_than_the_node_has_announced(monkeypatch):
     async with serving(monkeypatch) as node:
         calls = [node.ask("/stall") for _ in range(8)]
         assert ends([await node.ask("/ninth", 1, 0.05)]) == [Failure.NOT_SENT]
@@ -117,7 +117,7 @@ async def test_no_more_are_sent_than_the_node_has_announced(monkeypatch):
         assert "/ninth" not in dict(node.seen)
 
 
-async def test_what_is_sent_back_gets_a_connection_of_its_own_and_so_do_the_next_calls(monkeypatch):
+async def test_a_misdirected_call_and_later_calls_of_its_group_use_unshared_connections(monkeypatch):
     async with serving(monkeypatch) as node:
         assert ends([await node.ask("/relayed"), await node.ask("/a"), await node.ask("/b", 2)]) == [
             "/relayed",
@@ -130,13 +130,15 @@ async def test_what_is_sent_back_gets_a_connection_of_its_own_and_so_do_the_next
 @pytest.mark.parametrize(
     ("path", "wanted"), [("/close", ["/close", Failure.NOT_SENT]), ("/drop", [Failure.LOST, Failure.LOST])]
 )
-async def test_what_is_in_flight_when_a_connection_ends_is_lost_unless_the_node_said_so(monkeypatch, path, wanted):
+async def test_calls_in_flight_on_a_closed_connection_are_lost_unless_the_close_was_announced(
+    monkeypatch, path, wanted
+):
     async with serving(monkeypatch) as node:
         assert ends(await asyncio.gather(node.ask(path), node.ask("/behind"))) == wanted
         assert ends([await node.ask("/again")]) == ["/again"]
 
 
-async def test_sharing_ends_when_the_announcement_does(monkeypatch):
+async def test_connection_sharing_stops_when_the_node_stops_announcing_pipelining(monkeypatch):
     async with serving(monkeypatch) as node:
         node.announcement = b""
         await node.ask("/a")

@@ -58,7 +58,7 @@ def judge_grants(store, lock, grants):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_threads_take_turns(store, client, seed):
+def test_threads_sharing_a_lock_object_hold_it_one_at_a_time(store, client, seed):
     lock, inside, grants = client.election("a").campaign(ttl=600), [], []
 
     def use(held, rng):
@@ -83,7 +83,7 @@ def test_threads_take_turns(store, client, seed):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_tasks_of_several_loops_take_turns_and_may_be_cancelled(store, seed):
+def test_tasks_of_several_loops_hold_a_shared_lock_one_at_a_time_despite_cancellations(store, seed):
     client, inside, grants = AsyncClient(store.address, PATIENCE_S), [], []
     lock = client.lock("a")
 
@@ -112,7 +112,7 @@ async def acquire_as_another_task(lock):
     await lock.acquire()
 
 
-def test_with_one_user_the_object_gives_any_thread_the_token_and_with_several_only_the_holder(client):
+def test_any_thread_can_read_the_lock_token_until_a_second_thread_uses_the_lock(client):
     lock = client.lock("a")
     with lock as first:
         assert in_thread(lambda: (lock.token, first.token)) == (1, 1)
@@ -125,7 +125,7 @@ def test_with_one_user_the_object_gives_any_thread_the_token_and_with_several_on
             first.check()
 
 
-def test_a_handle_can_be_entered_again_and_still_shows_workers_no_later_token(client):
+def test_a_reentered_grant_handle_does_not_show_its_new_grant_to_worker_threads(client):
     with client.lock("a") as lock:
         pass
     with lock:
@@ -133,7 +133,7 @@ def test_a_handle_can_be_entered_again_and_still_shows_workers_no_later_token(cl
 
 
 @pytest.mark.parametrize("timeout", [0, 0.02])
-def test_the_timeout_covers_the_wait_in_the_queue(store, client, timeout):
+def test_the_lock_timeout_includes_the_wait_behind_other_users_of_the_same_object(store, client, timeout):
     lock = client.lock("a", timeout=timeout, label="me")
 
     async def in_loop():
@@ -148,7 +148,7 @@ def test_the_timeout_covers_the_wait_in_the_queue(store, client, timeout):
     assert [seen.method for seen in store.seen] == ["PUT", "DELETE"] * 2
 
 
-def test_the_cluster_gets_what_is_left_of_the_timeout(store, client):
+def test_after_a_local_wait_the_lock_request_carries_only_the_remaining_timeout(store, client):
     lock = client.lock("a", timeout=9)
     with ThreadPoolExecutor(1) as pool, lock:
         pool.submit(lambda: lock.acquire().release())
@@ -157,7 +157,7 @@ def test_the_cluster_gets_what_is_left_of_the_timeout(store, client):
     assert float(dict(parse_qsl(store.seen[2].path))["wait"]) < 8.95
 
 
-def test_nobody_releases_the_grant_of_another(client):
+def test_a_thread_cannot_release_another_threads_grant_by_mistake(client):
     lock = client.lock("a", timeout=0)
 
     def careless():
@@ -178,7 +178,7 @@ def test_nobody_releases_the_grant_of_another(client):
 
 
 @pytest.mark.asyncio
-async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it(store):
+async def test_the_task_that_calls_acquire_holds_the_lock_even_if_another_task_awaits_it(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         lock = client.lock("a")
 
@@ -206,7 +206,7 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
 
 
 @pytest.mark.asyncio
-async def test_a_campaign_whose_task_is_restarted_tells_everybody_that_it_leads(store):
+async def test_a_campaign_restarted_in_new_tasks_shows_is_held_to_other_threads(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         campaign = client.election("a").campaign(ttl=600)
 
@@ -218,7 +218,7 @@ async def test_a_campaign_whose_task_is_restarted_tells_everybody_that_it_leads(
         assert not campaign.is_held
 
 
-def test_a_pools_thread_waits_for_the_block_that_it_has_entered_for_another_request(client):
+def test_a_pool_thread_waits_for_a_lock_that_it_entered_in_another_context(client):
     lock = client.lock("a", ttl=600)
     with ThreadPoolExecutor(1) as pool:
         first = pool.submit(copy_context().run, lock.__enter__).result()
@@ -255,7 +255,7 @@ def test_acquire_is_false_for_a_holder_elsewhere_and_raises_for_an_outage(node, 
 
 
 @pytest.mark.asyncio
-async def test_a_blocking_lock_refuses_to_block_the_loop_of_its_holder(client):
+async def test_a_blocking_acquire_raises_instead_of_blocking_the_holders_event_loop(client):
     async def enter():
         lock.acquire()
 
@@ -264,7 +264,7 @@ async def test_a_blocking_lock_refuses_to_block_the_loop_of_its_holder(client):
 
 
 @pytest.mark.asyncio
-async def test_a_worker_does_not_follow_its_task_to_a_grant_that_was_asked_for_early(store):
+async def test_a_worker_of_the_first_grant_does_not_see_a_second_grant_requested_in_advance(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         lock = client.lock("a", ttl=600)
         first, second = (asyncio.create_task(lock.acquire()) for _ in range(2))
@@ -294,12 +294,12 @@ client.close()
 
 
 @pytest.mark.slow
-def test_greenlets_take_turns(store):
+def test_greenlets_sharing_a_lock_object_hold_it_one_at_a_time(store):
     pytest.importorskip("gevent")
     assert (run_python(GREENLETS, store.address), store.most) == ("[1, 2, 3, 4, 5]\n", 1)
 
 
-def test_closing_the_client_ends_the_wait_in_the_queue(store, client):
+def test_closing_the_client_fails_local_lock_waiters_with_client_closed(store, client):
     async def in_loop():
         aio = AsyncClient(store.address, PATIENCE_S)
         async with aio.lock("a") as held:
@@ -317,7 +317,7 @@ def test_closing_the_client_ends_the_wait_in_the_queue(store, client):
     asyncio.run(in_loop())
 
 
-def test_a_forked_child_inherits_no_place_in_the_queue(store, client, monkeypatch):
+def test_a_forked_child_acquires_a_shared_lock_independently_of_its_parents_grant(store, client, monkeypatch):
     lock, pid = client.lock("a", timeout=0), os.getpid()
     with lock as parents:
         with monkeypatch.context() as child:
@@ -330,7 +330,7 @@ def test_a_forked_child_inherits_no_place_in_the_queue(store, client, monkeypatc
     assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid + 1}")
 
 
-def test_a_forked_child_ends_its_own_block_in_any_thread_but_not_with_its_parents(store, client, monkeypatch):
+def test_a_forked_child_can_exit_its_own_lock_block_from_any_thread_but_not_its_parents(store, client, monkeypatch):
     lock, pid = client.lock("a", timeout=0), os.getpid()
     with lock, monkeypatch.context() as child:
         child.setattr(os, "getpid", lambda: pid + 1)
@@ -343,7 +343,7 @@ def test_a_forked_child_ends_its_own_block_in_any_thread_but_not_with_its_parent
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_an_ephemeral_key_lets_one_in(client, seed):
+def test_only_one_thread_at_a_time_can_enter_an_ephemeral_key(client, seed):
     key, inside = client.ephemeral("a", "v", ttl=600), []
 
     def work(rng):
@@ -433,7 +433,7 @@ async def test_on_lost_may_be_a_coroutine_function(store, make):
 
 
 @pytest.mark.asyncio
-async def test_an_ephemeral_key_runs_it_too_and_the_loop_hears_of_its_failure(node):
+async def test_an_ephemeral_keys_async_on_lost_runs_and_its_error_reaches_the_loop_handler(node):
     node.script = [node.script[0], Answer(409, {"error": "No.", "code": "CAS_MISMATCH", "revision": 9})]
     failures = asyncio.Queue()
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: failures.put_nowait(context["exception"]))
@@ -446,7 +446,7 @@ async def test_an_ephemeral_key_runs_it_too_and_the_loop_hears_of_its_failure(no
 
 
 @pytest.mark.parametrize("on_lost", [stop_work, partial(stop_work, None), Stopper(None), "stop", lambda: (yield)])
-def test_the_blocking_client_refuses_what_it_cannot_run_before_it_takes_anything(store, client, on_lost):
+def test_the_blocking_client_refuses_an_unusable_on_lost_before_sending_anything(store, client, on_lost):
     for take in (partial(client.lock, "a"), client.election("a").campaign, partial(client.ephemeral, "a", "v")):
         with pytest.raises(BadArgument, match="on_lost"):
             take(on_lost=on_lost)

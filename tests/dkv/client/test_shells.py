@@ -67,7 +67,7 @@ def test_threads_share_a_client(node: Any) -> None:
     assert len({seen.command["id"] for seen in node.seen if seen.command["cmd"] == "set"}) == 200
 
 
-def test_a_call_can_interrupt_another_at_any_line_as_a_signal_handler_does(node: Any) -> None:
+def test_a_call_from_a_signal_handler_can_interrupt_another_call_at_any_line(node: Any) -> None:
     interrupted: set[tuple[str, int]] = set()
 
     def interrupt(frame: Any, event: str, argument: object) -> Any:
@@ -99,7 +99,7 @@ def test_close_is_idempotent_and_forgets_connections(node: Any) -> None:
 
 
 @pytest.mark.parametrize("has_poll", [True, False], ids=["poll", "as under eventlet"])
-def test_no_request_leaves_over_a_connection_that_the_node_has_closed(node: Any, monkeypatch, has_poll: bool) -> None:
+def test_an_idle_connection_closed_by_the_node_is_never_reused(node: Any, monkeypatch, has_poll: bool) -> None:
     if not has_poll:
         monkeypatch.delattr(select, "poll")
     with Client(node.address, timeout=60.0) as client:
@@ -122,7 +122,7 @@ async def test_tasks_share_a_client(node: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_cancelled_mutations_end_as_info_and_reads_as_fail(node: Any) -> None:
+async def test_the_history_records_a_cancelled_write_as_info_and_a_cancelled_read_as_fail(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     events: list[Event] = []
     async with AsyncClient(node.address, timeout=60.0, history=events.append) as client:
@@ -164,7 +164,7 @@ client.close()
 
 @pytest.mark.parametrize("fork", ["os.fork()", "ctypes.PyDLL(None).fork()"], ids=["told", "untold"])
 @pytest.mark.slow
-def test_a_forked_child_shares_nothing_with_its_parent(node: Any, fork: str) -> None:
+def test_a_forked_child_uses_its_own_connections_and_request_ids(node: Any, fork: str) -> None:
     run_python(FORKS.replace("FORK", fork), node.address)
     assert [seen.command.get("val") for seen in node.seen] == [None, "child", "parent"]
     assert node.seen[1].command["id"] != node.seen[2].command["id"]
@@ -195,7 +195,7 @@ runner.close()
 
 
 @pytest.mark.slow
-def test_a_child_forked_from_a_task_goes_on_in_a_loop_of_its_own(node: Any) -> None:
+def test_a_child_forked_from_a_task_can_use_the_client_in_its_own_event_loop(node: Any) -> None:
     run_python(FORKED_TASKS, node.address)
     assert [seen.command["key"] for seen in node.seen] == ["before", "child", "parent"]
     assert node.connections == 2
@@ -226,7 +226,7 @@ loop.close()
 
 
 @pytest.mark.slow
-def test_an_event_loop_that_was_forked_goes_on_in_all_processes(node: Any) -> None:
+def test_the_client_keeps_working_in_all_processes_that_share_a_forked_event_loop(node: Any) -> None:
     """They share its selector: none may read or deregister what is another's."""
     run_python(FORKED_LOOP, node.address)
     assert len(node.seen) == 91, "nobody had to ask twice"
@@ -253,7 +253,7 @@ client.close()
 
 
 @pytest.mark.slow
-def test_a_greenlet_that_is_forked_while_it_waits_asks_for_itself(node: Any) -> None:
+def test_a_greenlet_forked_while_awaiting_a_reply_resends_its_request_in_the_child(node: Any) -> None:
     pytest.importorskip("gevent")
     answer = node.script[0]
     node.script = [type(answer)(silent=True), answer]
@@ -336,7 +336,7 @@ client.close()
 
 
 @pytest.mark.slow
-def test_greenlets_leave_a_silent_node(node: Any, other_node: Any) -> None:
+def test_greenlets_fail_over_from_a_node_that_does_not_answer(node: Any, other_node: Any) -> None:
     pytest.importorskip("gevent")
     node.script = [type(node.script[0])(silent=True)]
     assert run_python(HEDGING_GREENLETS, node.address, other_node.address) == "{'v'}\n"
@@ -344,7 +344,7 @@ def test_greenlets_leave_a_silent_node(node: Any, other_node: Any) -> None:
 
 
 @pytest.mark.slow
-def test_importing_a_client_leaves_heavy_modules_alone() -> None:
+def test_importing_the_client_package_loads_no_asyncio_aiohttp_or_http_client() -> None:
     loaded = "print([name for name in ('asyncio', 'aiohttp', 'http.client') if name in sys.modules])"
     code = f"import sys, dkv.client; {loaded}; dkv.client.AsyncClient; {loaded}"
     assert run_python(code) == "[]\n['asyncio']\n"
@@ -353,37 +353,37 @@ def test_importing_a_client_leaves_heavy_modules_alone() -> None:
 
 
 @pytest.mark.slow
-def test_dkv_get_imports_nothing_that_only_tokens_and_errors_need(node: Any) -> None:
+def test_dkv_get_does_not_import_modules_needed_only_for_tokens_and_errors(node: Any) -> None:
     loaded = "[name for name in ('difflib', 'json', 'secrets', 'shlex') if name in sys.modules]"
     code = f"import atexit, sys, dkv.__main__; atexit.register(lambda: print({loaded})); dkv.__main__.main()"
     assert run_python(code, "get", "k", "--nodes", node.address) == "v[]\n"
 
 
-def test_all_errors_of_nodes_are_public() -> None:
+def test_every_server_error_class_is_exported_by_the_client_package() -> None:
     names = {kind.__name__ for kind in ERRORS.values()}
     assert names <= set(dkv.client.__all__)
     assert all(getattr(dkv.client, name).__name__ == name for name in names)
 
 
-def test_host_beyond_ascii(node: Any) -> None:
+def test_a_non_ascii_host_name_is_normalized_in_the_host_header(node: Any) -> None:
     with Client(f"ｌocalhost:{node.address.partition(':')[2]}", timeout=60.0) as client:
         assert client.get("k") == "v"
     assert node.seen[0].headers["host"].startswith("localhost:")
 
 
-def test_host_that_cannot_be_a_host() -> None:
+def test_an_invalid_host_name_fails_with_nothing_sent() -> None:
     with Client([f"{'a' * 70}.example:1"], retry=Retry(1)) as client, pytest.raises(DkvError, match="nothing was sent"):
         client.set("k", "v", idempotent=False)
 
 
 @pytest.mark.slow
-def test_a_command_collects_garbage_once_it_is_imported(node: Any) -> None:
+def test_the_cli_has_garbage_collection_enabled_after_its_imports(node: Any) -> None:
     code = "import atexit, gc, dkv.__main__; atexit.register(lambda: print(gc.isenabled())); dkv.__main__.main()"
     assert run_python(code, "get", "k", "--nodes", node.address) == "vTrue\n"
 
 
 @pytest.mark.slow
-def test_the_entry_point_leads_to_the_module_of_the_commands() -> None:
+def test_the_entry_points_module_exposes_the_click_group() -> None:
     """Tools that list a program's commands and options look for its click group there."""
     code = "import sys, dkv.__main__; print(sys.modules[dkv.__main__.main.__module__].program.name)"
     assert run_python(code) == "program\n"

@@ -56,35 +56,35 @@ def renew(way, fate, left_s=LEFT_S):
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("delay_s", [1.0, 2.1, 3.9])
-def test_a_renewal_may_take_all_of_its_time(way, delay_s):
+def test_a_renewal_succeeds_even_if_its_reply_takes_almost_all_the_remaining_time(way, delay_s):
     trace, _ = renew(way, lambda node, number: (delay_s, GRANT))
     assert isinstance(trace.end, Done)
     assert trace.took_s == delay_s
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_another_request_stays_open_when_the_first_one_fails(way):
+def test_a_renewal_succeeds_through_a_second_request_if_the_first_is_reset(way):
     reset = Failed(Failure.LOST, "reset")
     trace, _ = renew(way, lambda node, number: (2.0, GRANT) if number else (0.5, reset))
     assert isinstance(trace.end, Done)
 
 
 @pytest.mark.parametrize(("dead", "took_s"), [(1, 2.0), (2, 3.0), (3, 3.5)])
-def test_the_leader_is_asked_again_at_half_time_if_connections_to_it_are_dead(dead, took_s):
+def test_a_renewal_is_resent_to_the_leader_at_half_its_timeout_if_connections_are_dead(dead, took_s):
     connections = iter([math.inf] * dead + [0.01])
     trace, _ = renew("direct", lambda node, number: (next(connections), GRANT) if node == A else (0.01, REDIRECT))
     assert isinstance(trace.end, Done)
     assert trace.took_s == pytest.approx(took_s, abs=0.25)
 
 
-def test_another_node_forwards_at_half_time_if_the_leader_cannot_be_reached():
+def test_a_renewal_goes_through_a_follower_at_half_its_timeout_if_the_leader_is_silent():
     trace, asked = renew("direct", lambda node, number: (math.inf if node == A else 0.01, GRANT))
     assert isinstance(trace.end, Done)
     assert trace.took_s == pytest.approx(LEFT_S / 2, abs=0.15)
     assert len(asked) == 2
 
 
-def test_the_next_renewal_of_a_key_avoids_a_group_leader_that_was_overtaken():
+def test_the_next_key_renewal_avoids_a_group_leader_that_did_not_answer_the_last_one():
     def serve(send, trace, deliver):
         if trace is not None and send.node != A:
             deliver(GRANT)
@@ -100,18 +100,18 @@ def test_the_next_renewal_of_a_key_avoids_a_group_leader_that_was_overtaken():
     assert [round(trace.took_s) for trace in run.traces] == [LEFT_S / 2, 0]
 
 
-def test_the_renewal_of_a_short_lock_gets_many_copies_behind_load_balancers():
+def test_a_short_locks_renewal_is_resent_many_times_behind_load_balancers():
     _, asked = renew("forwarding nodes, or load balancers", lambda node, number: (math.inf, GRANT), left_s=0.66)
     assert len(asked) >= 10
 
 
-def test_a_slow_leader_gets_one_request_until_half_time():
+def test_a_slow_leader_gets_only_one_renewal_request_in_the_first_half_of_the_timeout():
     _, asked = renew("direct", lambda node, number: (1.9, GRANT))
     assert asked == [A]
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_renewal_ends_in_time_whatever_becomes_of_its_requests(way):
+def test_a_renewal_ends_by_its_deadline_under_random_delays_and_failures(way):
     refusals = [reply(*refusal(code)) for code in ("BUSY", "NO_LEADER", "TIMEOUT")]
     failures = [Failed(failure, "broken") for failure in (Failure.LOST, Failure.NOT_SENT)]
     for seed in range(300):
@@ -158,7 +158,7 @@ def test_a_lock_is_renewed_when_two_thirds_of_its_time_are_left(waited_s, ttl_s,
     assert holder.tenure.renews_at == renews_at
 
 
-def test_the_late_answer_to_an_older_renewal_does_not_shorten_the_hold():
+def test_a_late_reply_to_an_older_renewal_does_not_shorten_the_lease():
     holder = Holder()
     older = holder.ask(2.0)
     holder.answer(holder.ask(3.0), waited_s=0.5, ttl_s=5.5)

@@ -65,7 +65,7 @@ def test_further_leaderless_pings_and_heartbeats_do_not_end_a_standby(scene: Sce
     assert reading.result(PATIENCE_S).val == "moved"
 
 
-def test_a_stream_that_recovers_is_kept(scene: Scene) -> None:
+def test_a_watch_stream_that_recovers_is_kept_and_its_standby_is_closed(scene: Scene) -> None:
     first, reading = scene.open(SLOW_PINGS)
     first.send(LEADERLESS)
     standby = scene.nodes.next()
@@ -89,7 +89,7 @@ def test_an_event_of_the_first_stream_is_not_repeated_by_a_standby(scene: Scene)
     assert reading.result(PATIENCE_S).val == "two"
 
 
-def test_refused_standbys_cost_neither_the_watch_nor_its_stream(scene: Scene) -> None:
+def test_refused_standbys_leave_the_watch_and_its_current_stream_working(scene: Scene) -> None:
     first, reading = scene.open(FAST_PINGS)
     for _ in range(3):
         scene.nodes.next().refuse(410, "COMPACTED")
@@ -97,7 +97,9 @@ def test_refused_standbys_cost_neither_the_watch_nor_its_stream(scene: Scene) ->
     assert reading.result(PATIENCE_S).val == "stayed"
 
 
-def test_a_late_heartbeat_is_trouble_while_a_standby_waits(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_late_heartbeat_is_reported_as_trouble_while_a_standby_is_pending(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.02)
     _, reading = scene.open(FAST_PINGS, "X-DKV-Heartbeat: 15")
     standby = scene.nodes.next()

@@ -52,7 +52,7 @@ def bound(found, seed=0):
         (("new; origin=own",) * 3, None),
     ],
 )
-def test_which_cluster_serves(found, served_by):
+def test_a_client_stays_with_its_own_cluster_and_switches_only_if_that_was_wiped(found, served_by):
     for seed in range(4):
         run = bound(found, seed)
         for number in range(12):
@@ -62,7 +62,7 @@ def test_which_cluster_serves(found, served_by):
         assert (run.nodes.cluster, run.nodes.marks.newest) == (("new", 5) if served_by == "new" else ("own", 1000))
 
 
-def test_a_write_that_a_proxy_took_to_a_stranger_is_not_acknowledged():
+def test_a_write_that_a_proxy_routed_to_a_foreign_cluster_has_an_unknown_outcome():
     run = bound(("own", "own", "new"))
     run.nodes.leader = C
     run.call(calls.put("k", "v", cas=None, ttl_s=None, id="one"))
@@ -107,7 +107,7 @@ def test_no_write_follows_a_ping_that_names_no_cluster(node, write, answer):
 
 
 @pytest.mark.parametrize("write", [blocking_set, async_set])
-def test_following_a_wiped_cluster_costs_no_attempt(node, write):
+def test_switching_to_a_recreated_cluster_does_not_count_as_an_attempt(node, write):
     node.script = [Answer(body=VALUE, headers={"X-DKV-Cluster": "new"})]
     assert write(node.address) == [7]
     assert [seen.headers["x-dkv-cluster"] for seen in node.seen if seen.path == "/"] == ["new"]

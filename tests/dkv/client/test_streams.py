@@ -39,7 +39,7 @@ def raw(data):
     ],
     ids=["until the end", "a length", "chunks"],
 )
-def test_any_framing_in_any_pieces(data):
+def test_a_streamed_reply_is_parsed_in_any_framing_however_it_is_split(data):
     for seed in range(20):
         reply, rng, body, left = StreamedReply(), random.Random(seed), b"", data
         while not reply.is_complete:
@@ -52,14 +52,14 @@ def test_any_framing_in_any_pieces(data):
 @pytest.mark.parametrize(
     "data", [b"SSH-2.0\r\n", HEAD, HEAD + CHUNKED + b"9\r\nid", HEAD + b"A: b\r\n" * HEAD_BYTES_MAX], ids=len
 )
-def test_what_is_cut_or_endless_or_no_http_is_an_error(data):
+def test_a_truncated_oversized_or_non_http_stream_raises_connection_error(data):
     reply = StreamedReply()
     with pytest.raises(ConnectionError):
         [reply.feed(piece) for piece in (data[: 2 * HEAD_BYTES_MAX], b"")]
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_slow_reader_holds_the_node_back(node, new_loop):
+def test_a_slow_stream_reader_applies_backpressure_and_buffers_a_bounded_amount(node, new_loop):
     node.script = [Answer(body=bytes(20 * UNREAD_BYTES_MAX))]
 
     async def sizes():
@@ -110,13 +110,13 @@ def test_a_watch_ends_at_its_timeout(node, watched):
 
 
 @pytest.mark.slow
-def test_a_watch_that_no_node_has_served_by_then_raises(node, watched):
+def test_a_watch_that_no_node_accepts_before_its_timeout_raises(node, watched):
     node.script = [Answer(silent=True)]
     with pytest.raises(DkvError, match="watch"):
         watched(0.01)
 
 
-def test_a_watch_that_is_left_by_break_hangs_up(node):
+def test_leaving_a_watch_loop_with_break_closes_its_connection(node):
     node.script = [raw(HEAD + CHUNKED + chunks(EVENT))]
 
     async def leave():
@@ -128,7 +128,7 @@ def test_a_watch_that_is_left_by_break_hangs_up(node):
     asyncio.run(leave())
 
 
-def test_a_refusal_in_chunks_is_read_whole(node, watched):
+def test_a_chunked_error_reply_to_a_watch_is_read_completely_and_raised(node, watched):
     node.script = [
         raw(b"HTTP/1.1 410 Gone\r\n" + CHUNKED + chunks(b'{"error":"No.","code":"COMPACTED"}') + b"0\r\n\r\n")
     ]

@@ -50,5 +50,5 @@ def test_exit_waits_for_a_running_handshake(work):
     assert output(work, exit_wait_s=60, handshake_s=0.5) == "the handshake ended\n"
 
 
-def test_exit_gives_up_on_a_silent_node():
+def test_process_exit_waits_only_a_limited_time_for_a_hanging_handshake():
     assert output("probe", exit_wait_s=0.2, handshake_s=600) == ""

@@ -25,20 +25,20 @@ NOT_TEXT = {
 
 
 @pytest.mark.parametrize("value", [b"\xff\0", bytearray(b"\xff\0"), memoryview(b"\xff\0")])
-def test_bytes_go_as_base64_and_say_so(node, connect, value):
+def test_a_bytes_value_is_sent_as_base64_with_the_encoding_field(node, connect, value):
     connect(node.address)("set", "k", value)
     sent = node.seen[0].command
     assert (sent["val"], sent["encoding"]) == ("/wA=", "base64")
 
 
 @pytest.mark.parametrize(("told", "value"), [(BYTES, b"\xff\0"), (TEXT, "ä")])
-def test_a_value_that_turns_out_to_be_bytes_is_asked_for_again(node, connect, told, value):
+def test_a_get_of_a_binary_value_is_repeated_with_base64_encoding(node, connect, told, value):
     node.script = [Answer(400, NOT_TEXT), Answer(body=told)]
     assert connect(node.address)("get", "k") == value
     assert [seen.command.get("encoding") for seen in node.seen] == [None, "base64"]
 
 
-def test_a_batch_of_gets_likewise_and_one_that_changes_something_is_sent_once(node, connect):
+def test_a_batch_with_binary_values_is_repeated_as_base64_only_if_it_is_read_only(node, connect):
     failed = {
         **NOT_TEXT,
         "failed": 0,
@@ -55,7 +55,7 @@ def test_a_batch_of_gets_likewise_and_one_that_changes_something_is_sent_once(no
     assert len(node.seen) == 3
 
 
-def test_base64_that_is_none_is_garbage(node, connect):
+def test_invalid_base64_in_a_writes_reply_raises_unknown_outcome(node, connect):
     node.script = [Answer(body={**BYTES, "val": "#"})]
     with pytest.raises(UnknownOutcome, match="garbage"):
         connect(node.address, timeout=60, retry=Retry(1))("set", "k", b"x")
@@ -71,7 +71,7 @@ def commit(client, fill):
     return client._runner.run(done) if asyncio.iscoroutine(done) else done
 
 
-def test_a_transaction_is_sent_whole_and_answered_by_its_branch(node, connect):
+def test_a_transaction_is_sent_with_both_branches_and_returns_the_replies_of_one(node, connect):
     node.script = [Answer(body={"succeeded": True, "replies": [{"val": "1", "revision": 9, "found": False}, BYTES]})]
     client = connect(node.address)
     done = commit(
@@ -100,7 +100,7 @@ def test_a_transaction_is_sent_whole_and_answered_by_its_branch(node, connect):
     }
 
 
-def test_the_verdict_of_a_transaction_sent_twice_is_certain_and_what_it_read_may_be_lost(node, connect):
+def test_a_retried_transaction_has_a_definite_result_but_its_read_values_may_be_lost(node, connect):
     failed = {"error": "No.", "code": "TXN_FAILED", "outcome": "not_applied", "failed": 1, "key": "b", "revision": 3}
     node.script = [Answer(cut_to=0), Answer(409, failed)]
     client = connect(node.address)
@@ -115,7 +115,7 @@ def test_the_verdict_of_a_transaction_sent_twice_is_certain_and_what_it_read_may
     assert done.answers == [Told(None, 3, found=True, is_lost=True)]
 
 
-def test_what_no_transaction_can_be_is_refused_before_it_is_sent(node, connect):
+def test_an_invalid_transaction_is_refused_before_it_is_sent(node, connect):
     client = connect(node.address)
     for wrong in ({}, {"value": "1", "revision": 1}):
         with pytest.raises(BadArgument, match="one of value"):
@@ -125,7 +125,7 @@ def test_what_no_transaction_can_be_is_refused_before_it_is_sent(node, connect):
     assert not node.seen
 
 
-def test_a_transaction_on_the_command_line(node):
+def test_dkv_txn_prints_the_replies_and_exits_with_1_if_the_else_branch_ran(node):
     replies = [{"val": "two chairs", "revision": 9, "found": False}, {"val": None, "revision": 0, "found": False}]
     node.script = [Answer(body={"succeeded": True, "replies": replies})]
     args = ["txn", "--if", "a absent", "--if", "b revision > 3", "--if", "c != 'x y'", "-n", node.address]
@@ -164,7 +164,7 @@ def test_a_transaction_on_the_command_line(node):
         (["--if", "a exists"], "nothing to do"),
     ],
 )
-def test_a_transaction_that_cannot_be_read_is_not_sent(node, args, says):
+def test_dkv_txn_with_unparsable_arguments_exits_with_2_and_sends_nothing(node, args, says):
     refused = run("txn", *args, "-n", node.address)
     assert refused.exit_code == 2
     assert says in refused.stderr
@@ -187,7 +187,7 @@ def test_a_transaction_that_cannot_be_read_is_not_sent(node, args, says):
         ("''", ""),
     ],
 )
-def test_a_value_is_taken_as_it_was_typed_but_for_quotes_around_it(typed, stored):
+def test_a_txn_argument_value_is_taken_literally_except_for_enclosing_quotes(typed, stored):
     value = typed if stored is None else stored
     assert parse_action(f"set k {typed}") == Set("k", value)
     assert parse_action(f" set k {typed} 5 ") == Set("k", value, ttl=5)
@@ -197,7 +197,7 @@ def test_a_value_is_taken_as_it_was_typed_but_for_quotes_around_it(typed, stored
 
 @settings(derandomize=True, max_examples=200, deadline=None)
 @given(*[st.text(alphabet="'\"\\ \n{}[]1a", max_size=8)] * 2)
-def test_what_a_program_quotes_as_for_a_shell_is_taken(key, value):
+def test_a_shell_quoted_txn_action_parses_to_the_original_key_and_value(key, value):
     assert parse_action(shlex.join(["set", key, value])) == Set(key, value)
 
 

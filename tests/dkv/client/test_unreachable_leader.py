@@ -75,7 +75,7 @@ class Cluster:
 @pytest.mark.parametrize("firewall", FIREWALLS)
 @pytest.mark.parametrize("is_sharded", [False, True])
 @pytest.mark.parametrize("forwards", [False, True])
-def test_calls_go_through_a_follower_only_while_the_fault_lasts(call, firewall, is_sharded, forwards):
+def test_calls_go_through_a_follower_only_while_the_leader_is_unreachable(call, firewall, is_sharded, forwards):
     cluster = Cluster(is_sharded=is_sharded, forwards=forwards)
     cluster.run.nodes.hear_leader(A, reply({}).headers)
     cluster.repeat(call, 1)

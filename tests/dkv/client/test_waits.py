@@ -83,25 +83,25 @@ def test_a_wait_ends_within_a_second_of_its_timeout_whatever_the_nodes_do(kind, 
 
 
 @pytest.mark.parametrize("status", [200, 403, 404])
-def test_a_wait_for_a_key_gives_up_at_a_server_that_is_no_node(status):
+def test_a_wait_for_a_key_gives_up_early_at_a_server_that_is_not_a_dkv_node(status):
     error, took_s = wait_out("key", 600, lambda send: (0.001, reply("<html>", status)))
     assert "is this the address of a dkv node?" in error.message
     assert took_s < 15
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_timeout_of_zero_has_one_full_attempt(kind):
+def test_a_wait_with_a_timeout_of_zero_still_makes_one_full_attempt(kind):
     assert wait_out(kind, 0, lambda send: (2.0, reply(SERVED))) == (None, 2.0)
 
 
 @pytest.mark.parametrize(("kind", "expected"), [("key", WaitTimeout), ("lock", Locked)])
-def test_a_slow_node_has_the_whole_grace_for_its_last_answer(kind, expected):
+def test_a_wait_accepts_a_slow_nodes_last_reply_within_the_grace_period(kind, expected):
     error, _ = wait_out(kind, 1, lambda send: (1.7, reply(*refusal(expected.code))))
     assert isinstance(error, expected)
 
 
 @pytest.mark.parametrize("client_timeout_s", [0.01, 0.25, 0.4, 1, 5, 600])
-def test_a_wait_asks_once_for_each_poll_whatever_the_clients_timeout(monkeypatch, client_timeout_s):
+def test_a_wait_sends_one_request_per_poll_interval_regardless_of_the_client_timeout(monkeypatch, client_timeout_s):
     def answer(send):
         if not send.is_long:
             return 0.0, reply({"members": [{"rest": node, "voter": True} for node in NODES]})
@@ -120,18 +120,18 @@ def test_a_wait_asks_once_for_each_poll_whatever_the_clients_timeout(monkeypatch
 
 @pytest.mark.parametrize("frozen", NODES)
 @pytest.mark.parametrize("timeout", [0.1, 3, None])
-def test_one_frozen_node_does_not_hide_a_key(frozen, timeout):
+def test_a_wait_finds_an_existing_key_despite_one_frozen_node(frozen, timeout):
     assert wait_out("key", timeout, lambda send: (math.inf if send.node == frozen else 0.01, reply(SERVED)))[0] is None
 
 
 @pytest.mark.parametrize(("left_s", "told"), [(7.0, "7.5"), (4.0, "2.400"), (0.0, "0.010")])
-def test_a_delayed_poll_tells_its_node_to_answer_in_time(left_s, told):
+def test_a_delayed_poll_lowers_its_timeout_header_to_the_remaining_time(left_s, told):
     send = Send(A, Request("GET", "/", headers={"X-DKV-Timeout": "7.5"}), 7.5, wait_s=5.0)
     assert send.request_within(left_s).headers == {"X-DKV-Timeout": told}
 
 
 @pytest.mark.parametrize("timeout", [timedelta(-1), timedelta.max, "", -1, math.nan])
-def test_a_timeout_is_a_number(connect, node, timeout):
+def test_a_wait_refuses_a_timeout_that_is_not_a_number_of_seconds(connect, node, timeout):
     with pytest.raises(BadArgument, match="number of seconds"):
         connect(node.address)("wait", "k", timeout=timeout)
 
@@ -149,7 +149,7 @@ def test_a_watch_that_no_node_accepts_fails_at_its_own_timeout(node, dead_addres
 @pytest.mark.parametrize("answer", [Answer(silent=True), Answer(cut_to=0)], ids=["frozen", "down"])
 @pytest.mark.parametrize("flavour", [Client, AsyncClient])
 @pytest.mark.asyncio
-async def test_closing_ends_a_wait_that_no_node_serves(node, flavour, answer, kind, monkeypatch):
+async def test_closing_the_client_ends_a_wait_that_no_node_answers(node, flavour, answer, kind, monkeypatch):
     monkeypatch.setattr(locks, "POLL_S", 3600.0)
     monkeypatch.setattr(locks, "RELEASE_TIMEOUT_S", 0.1)
     monkeypatch.setattr(Waits, "key_poll_s", lambda waits: 3600.0)
@@ -168,7 +168,7 @@ async def test_closing_ends_a_wait_that_no_node_serves(node, flavour, answer, ki
 
 
 @pytest.mark.asyncio
-async def test_closing_in_another_loop_ends_no_wait(node):
+async def test_closing_the_client_in_another_event_loop_does_not_end_a_wait(node):
     node.script = [Answer(409, refusal("WAIT_TIMEOUT")[0])]
     async with AsyncClient(node.address) as client:
         wait = asyncio.create_task(client.wait("k"))
@@ -182,7 +182,7 @@ async def test_closing_in_another_loop_ends_no_wait(node):
 
 
 @pytest.mark.parametrize(("count", "poll_s", "sleep_s"), [(1, 5, 0.1), (1000, 5, 0.5), (2000, 10, 1), (10_000, 30, 2)])
-def test_many_waits_ask_and_wake_less_often(count, poll_s, sleep_s):
+def test_poll_and_sleep_intervals_grow_with_the_number_of_open_waits(count, poll_s, sleep_s):
     many = Waits()
     many.open.update(range(count))
     assert (many.key_poll_s(), many.sleep_s(0.1), many.sleep_s(0.1, left_s=0.2)) == (poll_s, sleep_s, 0.1)
@@ -190,7 +190,7 @@ def test_many_waits_ask_and_wake_less_often(count, poll_s, sleep_s):
 
 @pytest.mark.parametrize("trouble", ["full", "hanging up"])
 @pytest.mark.parametrize("poll", [calls.wait("k", {}, 5), locks.ask("l", "me", 10, 5, "", "id")], ids=KINDS)
-def test_a_leader_that_fails_waits_still_gets_the_sets(poll, trouble):
+def test_sets_still_go_directly_to_a_leader_at_which_waits_fail(poll, trouble):
     def serve(send, trace, deliver):
         delay_s, outcome = 0.001, reply(SERVED) if send.node == A else reply(*refusal("NOT_LEADER", A))
         if send.is_long:
@@ -205,7 +205,7 @@ def test_a_leader_that_fails_waits_still_gets_the_sets(poll, trouble):
     assert all(isinstance(each.end, Done) and each.took_s < 0.01 for each in run.traces if each.call is not poll)
 
 
-def test_a_refused_watch_excludes_no_node_and_its_time_in_a_moving_queue_is_free():
+def test_a_watch_refused_as_busy_excludes_no_node_and_its_queue_time_does_not_count():
     run = Run(None)
     first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
     first.next_step(0)
@@ -217,7 +217,7 @@ def test_a_refused_watch_excludes_no_node_and_its_time_in_a_moving_queue_is_free
     assert isinstance(second.next_step(6), Wait)
 
 
-def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
+def test_a_queued_watch_chooses_a_node_again_after_another_watch_failed_at_its_node():
     run = Run(None, addresses=(A,))
     first, second = (Watching("", None, run.nodes, Retry(), run.rng, now=0, first_s=5) for _ in range(2))
     assert first.next_step(0).node == second.next_step(0).node
@@ -233,7 +233,7 @@ def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
 @pytest.mark.plain
 @pytest.mark.parametrize("flavour", [Client, AsyncClient])
 @pytest.mark.asyncio
-async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node, flavour, monkeypatch):
+async def test_concurrent_connects_for_waits_are_limited_and_do_not_block_other_calls(node, flavour, monkeypatch):
     monkeypatch.setattr(pacing, "PERMITS", 3)
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
     dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, dialling_aio.start_connection
@@ -265,7 +265,7 @@ async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node,
 
 
 @pytest.mark.asyncio
-async def test_quick_connects_keep_to_the_pace():
+async def test_connect_permits_are_rate_limited_even_if_connects_finish_at_once():
     blocking, permits, began = pacing.Permits(), pacing.AsyncPermits(asyncio.get_running_loop()), time.monotonic()
     for _ in range(3 * pacing.PERMITS):
         with blocking.taken(PATIENCE_S):
@@ -275,12 +275,12 @@ async def test_quick_connects_keep_to_the_pace():
     assert min(halfway - began, time.monotonic() - halfway) > 1.9 * pacing.PERMIT_S_MIN
 
 
-def test_a_program_that_has_used_up_its_files_itself_can_still_wait(connect, node, monkeypatch):
+def test_a_single_wait_works_even_if_the_process_is_near_its_file_limit(connect, node, monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
     assert connect(node.address)("wait", "k", timeout=20).value == "v"
 
 
-def test_waits_leave_the_last_files_to_other_calls(connect, node, monkeypatch):
+def test_many_waits_leave_the_last_file_descriptors_to_other_calls(connect, node, monkeypatch):
     monkeypatch.setattr("dkv.client.transport.pacing.FEW_REQUESTS", -1)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
     client = connect(node.address, retry=Retry(max_attempts=1))

@@ -63,7 +63,7 @@ def poll(watch: Watch) -> None:
         signal.setitimer(signal.ITIMER_REAL, *timer)
 
 
-def test_work_after_an_interrupted_read_is_no_trouble(node: Node) -> None:
+def test_time_spent_outside_a_watch_read_is_not_reported_as_node_silence(node: Node) -> None:
     address, accepted = node
     with Client(address, PATIENCE_S) as client, client.watch() as watch:
         poll(watch)
@@ -96,7 +96,7 @@ def test_short_reads_that_never_get_a_new_stream_report_trouble(node: Node) -> N
 
 
 @pytest.mark.asyncio
-async def test_a_blocked_event_loop_is_no_trouble(node: Node) -> None:
+async def test_a_blocked_event_loop_is_not_reported_as_node_silence(node: Node) -> None:
     address, accepted = node
     async with AsyncClient(address, PATIENCE_S) as client, client.watch() as watch:
         with suppress(TimeoutError):

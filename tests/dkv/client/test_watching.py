@@ -53,7 +53,7 @@ TOLD = [
 
 
 @pytest.mark.parametrize("size", [1, 7, 64, 1000])
-def test_a_stream_means_the_same_however_it_is_cut(size: int) -> None:
+def test_an_event_stream_parses_the_same_however_it_is_split(size: int) -> None:
     reader = StreamReader()
     told = [each for start in range(0, len(STREAM), size) for each in reader.feed(STREAM[start : start + size])]
     assert told == TOLD
@@ -61,7 +61,7 @@ def test_a_stream_means_the_same_however_it_is_cut(size: int) -> None:
 
 
 @pytest.mark.parametrize("data", [b"id: t\ndata: no JSON\n\n", b'id: t\ndata: {"key":"a"}\n\n', b"x" * 9])
-def test_garbage_is_no_event(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_malformed_or_oversized_event_raises_broken_stream(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.BLOCK_BYTES_MAX", 8)
     assert BLOCK_BYTES_MAX > 1024 * 1024 * 6
     with pytest.raises(BrokenStream):
@@ -78,7 +78,7 @@ def refusal(status: int, code: str, *, retryable: bool = False, **headers: str) 
     return Reply(status, headers, json.dumps(body).encode())
 
 
-def test_it_goes_on_from_its_token_at_another_node() -> None:
+def test_a_broken_watch_resumes_from_its_token_at_another_node() -> None:
     watch = watching()
     first = watch.next_step(0.0)
     assert isinstance(first, Connect)
@@ -92,7 +92,7 @@ def test_it_goes_on_from_its_token_at_another_node() -> None:
     assert second.node != first.node
 
 
-def test_streams_that_end_at_once_are_not_begun_again_at_once() -> None:
+def test_a_watch_pauses_before_reconnecting_if_its_stream_ended_immediately() -> None:
     watch = watching()
     watch.next_step(0.0)
     watch.opened(0.1)
@@ -101,7 +101,7 @@ def test_streams_that_end_at_once_are_not_begun_again_at_once() -> None:
     assert isinstance(watch.next_step(0.3), Connect)
 
 
-def test_it_follows_a_node_to_another_one_s_history() -> None:
+def test_a_watch_follows_a_history_elsewhere_redirect() -> None:
     watch = watching()
     watch.next_step(0.0)
     assert watch.refused(refusal(307, "HISTORY_ELSEWHERE", retryable=True, location="http://c:3/v1/watch"), 0.1) is None
@@ -110,7 +110,7 @@ def test_it_follows_a_node_to_another_one_s_history() -> None:
     assert step.node == "c:3"
 
 
-def test_what_was_missed_is_said_with_the_oldest_token() -> None:
+def test_a_compacted_watch_raises_an_error_with_the_oldest_available_token() -> None:
     watch = watching()
     watch.next_step(0.0)
     error = watch.refused(refusal(410, "COMPACTED"), 0.1)
@@ -118,7 +118,7 @@ def test_what_was_missed_is_said_with_the_oldest_token() -> None:
     assert error.details["oldest"] == "t9"
 
 
-def test_it_gives_up_in_the_end() -> None:
+def test_a_watch_raises_unreachable_after_retrying_for_a_limited_time() -> None:
     """First after the client's own patience, later after minutes."""
     watch, now, steps = watching(), 0.0, 0
     watch.next_step(now)
@@ -144,7 +144,7 @@ def test_arguments_are_checked_before_anything_is_sent() -> None:
         client.watch(b"bytes")  # type: ignore[arg-type]
 
 
-def test_another_kind_of_server_is_told_from_a_node(node: ScriptedNode) -> None:
+def test_a_watch_at_a_server_that_sends_no_event_stream_raises(node: ScriptedNode) -> None:
     node.script = [Answer(body={"hello": "world"})]
     with Client(node.address) as client, pytest.raises(Exception, match="not a stream of events"):
         client.watch()
@@ -170,7 +170,7 @@ OTHER_TOKENS = refusal(401, "UNAUTHORIZED", **{"x-dkv-cluster": "new"})
         ([STARTING, None], None),
     ],
 )
-def test_a_cluster_is_replaced_when_another_answers_and_its_own_does_not(
+def test_a_watch_raises_cluster_replaced_if_only_another_cluster_answers(
     answers: list[Reply | None], within_s: tuple[float, float] | None
 ) -> None:
     """``answers``: of each address, None for silence."""
@@ -194,7 +194,7 @@ def test_a_cluster_is_replaced_when_another_answers_and_its_own_does_not(
         assert within_s[0] <= now < within_s[1]
 
 
-def test_trouble_is_failures_that_go_on_and_ends_with_a_stream_that_lasts() -> None:
+def test_watch_trouble_is_set_by_persistent_failures_and_cleared_by_a_lasting_stream() -> None:
     watch = watching()
     watch.next_step(0.0)
     watch.opened(0.0)
@@ -212,7 +212,7 @@ def test_trouble_is_failures_that_go_on_and_ends_with_a_stream_that_lasts() -> N
 
 
 @pytest.mark.parametrize(("header", "silence_s"), [("3", 9.0), *((odd, SILENCE_S) for odd in ("", "0", "nan", "1e9"))])
-def test_a_node_says_how_long_its_silence_may_be(header: str, silence_s: float) -> None:
+def test_the_heartbeat_header_sets_the_silence_timeout_of_a_watch(header: str, silence_s: float) -> None:
     watch = watching()
     watch.next_step(0.0)
     watch.opened(0.0, {"x-dkv-heartbeat": header})
@@ -231,7 +231,7 @@ def test_a_heartbeat_is_overdue_after_one_and_a_half_intervals(header: str, late
     assert opened_watch(header).late_s == late_s
 
 
-def test_only_a_silence_that_the_reader_has_found_is_trouble() -> None:
+def test_silence_counts_as_trouble_only_after_the_reader_has_observed_it() -> None:
     watch = opened_watch()
     assert watch.trouble(100.0) is None
     watch.note_silence()
@@ -252,7 +252,9 @@ def test_a_silence_is_trouble_until_another_stream_opens() -> None:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("end", ["byte", "close"])
-def test_a_waiting_reader_reports_silence_until_a_byte_or_its_close(monkeypatch, is_async: bool, end: str) -> None:
+def test_a_waiting_reader_reports_silence_until_data_arrives_or_the_watch_is_closed(
+    monkeypatch, is_async: bool, end: str
+) -> None:
     monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.001)
     head = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-DKV-Heartbeat: 15\r\n\r\nid: t0\n\n"
     streams: list[asyncio.StreamWriter] = []
@@ -291,7 +293,9 @@ def test_a_waiting_reader_reports_silence_until_a_byte_or_its_close(monkeypatch,
 
 @pytest.mark.timeout(SILENCE_S - 5)
 @pytest.mark.parametrize(("is_async", "poll_s"), [(False, None), (True, None), (True, 0.01)])
-def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s: float | None) -> None:
+def test_a_watch_reconnects_from_its_token_if_its_connection_falls_silent(
+    node: ScriptedNode, is_async: bool, poll_s: float | None
+) -> None:
     headers = {"Content-Type": "text/event-stream", "X-DKV-Heartbeat": "0.05"}
     event = b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n'
     silent = Answer(body=b"id: t0\n\n", headers=headers)
@@ -343,7 +347,9 @@ def test_a_watch_goes_on_after_its_client_is_closed(node: ScriptedNode, monkeypa
     ],
     ids=["a stream", "no stream", "no reply"],
 )
-def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_path, monkeypatch, reply: bytes) -> None:
+def test_closing_the_client_closes_its_sockets_even_if_the_node_never_shuts_down_tls(
+    tmp_path, monkeypatch, reply: bytes
+) -> None:
     pki, client_ended, sockets = Pki(tmp_path), threading.Event(), []
     monkeypatch.setattr(
         "dkv.client.loop_resources.LoopResources._make_socket",
@@ -375,7 +381,7 @@ def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_pa
             client_ended.set()
 
 
-def test_an_error_that_is_kept_does_not_keep_the_socket(node: ScriptedNode, monkeypatch) -> None:
+def test_a_retained_watch_exception_does_not_keep_its_socket_open(node: ScriptedNode, monkeypatch) -> None:
     sockets = []
     monkeypatch.setattr(
         "dkv.client.watches.watch_sync.dial", lambda *given: sockets.append(dial(*given)) or sockets[-1]

@@ -54,7 +54,7 @@ def change(now: Picture) -> tuple[Kind, str] | None:
     return None if decision is None else (decision.kind, decision.member)
 
 
-def test_a_quiet_cluster_needs_nothing() -> None:
+def test_the_autopilot_changes_nothing_in_a_healthy_cluster() -> None:
     assert evaluate(picture()) == Evaluation(None, ())
 
 
@@ -73,7 +73,9 @@ def test_a_quiet_cluster_needs_nothing() -> None:
         pytest.param(None, True, False, id="unknown to gossip"),
     ],
 )
-def test_promotion(sighting: Sighting | None, linked: bool, promoted: bool) -> None:
+def test_a_learner_is_promoted_only_if_it_is_connected_and_stable_in_gossip(
+    sighting: Sighting | None, linked: bool, promoted: bool
+) -> None:
     others = [seen(A), seen(B), seen(C)]
     now = picture((A, B, C, D), (A, B, C), [*others, *([sighting] if sighting else [])], dead=() if linked else (D,))
     assert change(now) == ((Kind.PROMOTE, D) if promoted else None)
@@ -103,7 +105,7 @@ def test_a_member_with_a_stable_link_is_promoted_unless_it_leaves(
     assert next(filter(is_promoted, range(10)), None) == promoted_at_s
 
 
-def test_who_is_not_in_the_directory_is_left_alone() -> None:
+def test_the_autopilot_ignores_gossip_nodes_that_are_not_in_the_member_directory() -> None:
     assert evaluate(picture(sightings=[seen(A), seen(B), seen(C), seen(D), seen(E, Status.LEFT)])) == Evaluation(
         None, ()
     )
@@ -120,7 +122,7 @@ def test_who_is_not_in_the_directory_is_left_alone() -> None:
         pytest.param(None, False, id="unknown"),
     ],
 )
-def test_who_left_is_removed_at_once(sighting: Sighting | None, removed: bool) -> None:
+def test_a_member_that_left_gossip_is_removed_at_once(sighting: Sighting | None, removed: bool) -> None:
     now = picture(sightings=[seen(A), seen(B), *([sighting] if sighting else [])], dead=(C,))
     assert change(now) == ((Kind.REMOVE, C) if removed else None)
 
@@ -129,7 +131,7 @@ def test_the_leader_does_not_remove_itself() -> None:
     assert change(picture(sightings=[seen(A, Status.LEFT), seen(B), seen(C)])) is None
 
 
-def test_a_removal_that_would_cost_the_quorum_is_told_once_and_not_done() -> None:
+def test_a_removal_that_would_lose_the_quorum_is_reported_once_and_postponed() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     danger = picture(sightings=[seen(A), seen(B, Status.FAILED), seen(C, Status.LEFT)], dead=(B, C))
     first = autopilot.evaluate(danger, NOW)
@@ -147,7 +149,7 @@ def test_a_removal_that_would_cost_the_quorum_is_told_once_and_not_done() -> Non
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
-def test_who_failed_is_removed_after_a_day(forgotten: bool) -> None:
+def test_a_failed_member_is_removed_after_a_day(forgotten: bool) -> None:
     """Gossip may have forgotten it by then."""
     autopilot = Autopilot(STABLE_S, DAY_S)
     gone = picture(sightings=[seen(A), seen(B), *([] if forgotten else [seen(C, Status.FAILED)])], dead=(C,))
@@ -159,7 +161,7 @@ def test_who_failed_is_removed_after_a_day(forgotten: bool) -> None:
     assert "no sign of life for 86400 s" in decided.reason
 
 
-def test_a_sign_of_life_begins_the_day_anew() -> None:
+def test_any_contact_with_a_failed_member_restarts_its_removal_timer() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     gone = picture(sightings=[seen(A), seen(B), seen(C, Status.FAILED)], dead=(C,))
     answers = picture(sightings=[seen(A), seen(B), seen(C, Status.FAILED)])
@@ -169,7 +171,7 @@ def test_a_sign_of_life_begins_the_day_anew() -> None:
     assert autopilot.evaluate(gone, NOW + 2 * DAY_S + 1).change is not None
 
 
-def test_one_at_a_time_and_who_cannot_be_helped_goes_behind_the_others() -> None:
+def test_changes_run_one_at_a_time_and_a_failed_change_goes_to_the_back_of_the_queue() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     two = picture((A, B, D, E), (A, B))
     tried = []
@@ -182,7 +184,7 @@ def test_one_at_a_time_and_who_cannot_be_helped_goes_behind_the_others() -> None
     assert tried == [D, E, D, E]
 
 
-def test_a_need_that_passed_is_told_again_when_it_comes_back() -> None:
+def test_a_decision_is_reported_again_if_it_lapses_and_becomes_necessary_again() -> None:
     autopilot = Autopilot(STABLE_S, DAY_S)
     assert autopilot.evaluate(picture((A, B, D), (A, B)), NOW).news
     autopilot.evaluate(picture((A, B, D), (A, B), dead=(D,)), NOW)
@@ -204,7 +206,7 @@ def test_a_need_that_passed_is_told_again_when_it_comes_back() -> None:
         ("abcde", "bcd", None),
     ],
 )
-def test_removal_keeps_a_live_majority(voters: str, live: str, says: str | None) -> None:
+def test_a_removal_is_refused_unless_a_live_majority_remains(voters: str, live: str, says: str | None) -> None:
     refusal = refusal_to_remove("a", list(voters), set(live))
     assert (refusal is None) == (says is None)
     if says is not None:
@@ -213,7 +215,7 @@ def test_removal_keeps_a_live_majority(voters: str, live: str, says: str | None)
 
 
 @pytest.mark.parametrize("wrong", [{"stabilization_s": -1.0}, {"remove_failed_after_s": 0.0}])
-def test_options_that_make_no_sense(wrong: dict[str, float]) -> None:
+def test_invalid_autopilot_options_fail_an_assertion(wrong: dict[str, float]) -> None:
     with pytest.raises(AssertionError):
         AutopilotOptions(**wrong)
 
@@ -251,7 +253,9 @@ def worlds(draw: st.DrawFn) -> Picture:
 
 @given(st.lists(st.tuples(worlds(), st.floats(0, 50), st.booleans()), max_size=12))
 @settings(max_examples=scaled(300), derandomize=True, deadline=None)
-def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
+def test_autopilot_decisions_respect_waiting_times_and_the_quorum_in_random_histories(
+    steps: list[tuple[Picture, float, bool]],
+) -> None:
     stable_s, gone_s = 5.0, 60.0
     autopilot, now = Autopilot(stable_s, gone_s), 100.0
     unseen_since: dict[str, float] = {}
@@ -305,7 +309,9 @@ def sized(voters: int) -> Autopilot:
         pytest.param((A, B), (A, B), DAY_S, [Kind.REMOVE], id="it has no vote"),
     ],
 )
-def test_a_missing_member_with_an_intended_size(voters, replicas, missing_s, kinds) -> None:
+def test_a_missing_member_of_a_sharded_cluster_is_removed_only_if_surplus_and_unneeded(
+    voters, replicas, missing_s, kinds
+) -> None:
     now = picture(sorted({*voters, C}), voters, dead=[C])
     now = msgspec.structs.replace(now, groups={2: Placement(replicas, replicas)})
     autopilot = sized(3)
@@ -326,7 +332,9 @@ def test_a_missing_member_with_an_intended_size(voters, replicas, missing_s, kin
         pytest.param((A, B, D), [C, D], DAY_S, [Kind.KEEP], id="both have failed a day ago"),
     ],
 )
-def test_a_missing_member_of_one_group_with_an_intended_size(voters, dead, missing_s, kinds) -> None:
+def test_a_missing_voter_of_an_unsharded_cluster_is_demoted_and_removed_once_replaced(
+    voters, dead, missing_s, kinds
+) -> None:
     now = picture(sorted({*voters, C}), voters, dead=dead)
     autopilot = sized(3)
     first = autopilot.evaluate(now, NOW).news
@@ -341,7 +349,7 @@ def test_a_voter_with_any_sign_of_life_keeps_its_vote(sign) -> None:
     assert sized(3).evaluate(now, NOW).change is None
 
 
-def test_the_voter_that_has_been_missing_longest_is_the_surplus_one() -> None:
+def test_with_surplus_voters_the_voter_that_has_been_missing_longest_is_chosen() -> None:
     autopilot = sized(4)
     autopilot.evaluate(picture((A, B, C, D, E), dead=[E]), NOW)
     both = picture((A, B, C, D, E), dead=[D, E])
@@ -350,6 +358,6 @@ def test_the_voter_that_has_been_missing_longest_is_the_surplus_one() -> None:
     assert autopilot.evaluate(picture((A, B, C, D), dead=[D]), NOW + 101).change is None
 
 
-def test_a_running_promotion_delays_no_other() -> None:
+def test_a_promotion_in_progress_does_not_delay_another_promotion() -> None:
     joining = picture(voters=[A])
     assert Autopilot(STABLE_S, DAY_S).evaluate(joining, NOW, promoting=[B]).change.member == C

@@ -33,12 +33,12 @@ def node(number: int, cluster: str = "", **more: Any) -> MemberView:
     return view(info, cluster, port=40000 + number, **more)
 
 
-def test_what_a_node_says_is_what_others_read() -> None:
+def test_a_nodes_gossip_tags_are_read_back_as_its_identity_and_cluster() -> None:
     assert sighting(view(N1, "c1")) == Sighting(N1, "c1", Status.ALIVE, 7.0, "1")
     assert sighting(view(N1)) == Sighting(N1, "", Status.ALIVE, 7.0, "1")
 
 
-def test_the_longest_names_have_room() -> None:
+def test_the_longest_allowed_names_fit_into_the_gossip_tags() -> None:
     name = "n" * 64
     info = MemberInfo(f"{name}.0000000a", name, f"{'h' * 60}:30001", f"{'h' * 60}:50001")
     assert encode_tags(tags_of(info, "100.100.100", "c" * 62, state_bytes_max=10**15))
@@ -57,7 +57,7 @@ def test_the_longest_names_have_room() -> None:
         {"name": "n2"},
     ],
 )
-def test_who_does_not_say_who_it_is_is_a_stranger(wrong: dict[str, Any]) -> None:
+def test_a_gossip_member_without_valid_identity_tags_is_ignored(wrong: dict[str, Any]) -> None:
     assert sightings([view(N1, **wrong), view(N1)]) == [Sighting(N1, "", Status.ALIVE, 7.0, "1")]
 
 
@@ -70,7 +70,7 @@ def test_who_does_not_say_who_it_is_is_a_stranger(wrong: dict[str, Any]) -> None
         pytest.param([node(2, "c1"), node(3, "c1", status=Status.FAILED)], "2", id="the living"),
     ],
 )
-def test_a_newcomer_asks_the_members_of_the_cluster(views: list[MemberView], rest: str) -> None:
+def test_a_joining_node_finds_the_addresses_of_the_target_clusters_members(views: list[MemberView], rest: str) -> None:
     found = search([node(9), *views], "n9", [TARGET])
     assert found.rest == tuple(f"127.0.0.1:3000{number}" for number in rest)
     assert not found.problem
@@ -86,7 +86,7 @@ def test_a_newcomer_asks_the_members_of_the_cluster(views: list[MemberView], res
         pytest.param([node(2, "c1"), node(3, "c2")], r"c1: n2; c2: n3", id="two clusters"),
     ],
 )
-def test_what_is_missing_is_said(views: list[MemberView], problem: str) -> None:
+def test_a_failed_cluster_search_reports_the_reason(views: list[MemberView], problem: str) -> None:
     found = search([node(9), *views], "n9", [TARGET])
     assert not found.rest
     assert problem in found.problem

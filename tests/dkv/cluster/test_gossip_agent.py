@@ -89,7 +89,7 @@ def agents(monkeypatch: pytest.MonkeyPatch) -> Agents:
     return agents
 
 
-def test_what_was_configured_is_what_the_agent_gets(agents: Agents) -> None:
+def test_the_gossip_agent_receives_the_configured_options_and_tags(agents: Agents) -> None:
     node = Node(
         agents,
         join=(Address("127.0.0.1", 1),),
@@ -108,7 +108,7 @@ def test_what_was_configured_is_what_the_agent_gets(agents: Agents) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_newcomer_says_where_it_belongs_once_it_does(agents: Agents) -> None:
+async def test_a_new_node_advertises_its_cluster_id_once_it_has_joined(agents: Agents) -> None:
     node = Node(agents)
     node.gossip_agent.belong("c1")
     assert agents.done == ["say c1"]
@@ -117,7 +117,7 @@ async def test_a_newcomer_says_where_it_belongs_once_it_does(agents: Agents) -> 
 
 
 @pytest.mark.asyncio
-async def test_who_lost_its_name_is_silent_and_tries_anew(agents: Agents) -> None:
+async def test_a_node_that_loses_a_name_conflict_stops_its_agent_and_retries_starting_it(agents: Agents) -> None:
     node = Node(agents, "c1")
     agents.refusals = [StartupError("the port is taken")]
     await node.lose_name()
@@ -127,7 +127,9 @@ async def test_who_lost_its_name_is_silent_and_tries_anew(agents: Agents) -> Non
 
 @pytest.mark.parametrize("end", ["stop", "leave"])
 @pytest.mark.asyncio
-async def test_who_ends_does_not_try_anew(agents: Agents, end: str) -> None:
+async def test_a_node_that_is_shutting_down_does_not_restart_its_agent_after_a_name_conflict(
+    agents: Agents, end: str
+) -> None:
     node = Node(agents, "c1")
     await getattr(node.gossip_agent, end)()
     await node.lose_name()

@@ -21,7 +21,7 @@ async def test_a_replaced_leader_ends_the_wait_and_leaves_the_task_uncancelled()
     assert asyncio.current_task().cancelling() == 0
 
 
-async def test_an_answer_that_comes_first_is_followed_by_no_interrupt():
+async def test_a_reply_that_arrives_before_the_leader_change_causes_no_later_interrupt():
     answer = asyncio.get_running_loop().create_future()
 
     def leader_of(group):

@@ -19,7 +19,7 @@ from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_gets_the_directory_and_then_a_vote(cluster: Cluster) -> None:
+async def test_a_joining_node_is_added_to_the_directory_and_then_promoted_to_voter(cluster: Cluster) -> None:
     cluster.alive(N4)
     answer = await cluster.join(N4)
     assert (answer.cluster, answer.founder, answer.leader) == ("c1", N1.identity, N1.identity)
@@ -30,7 +30,7 @@ async def test_a_joiner_gets_the_directory_and_then_a_vote(cluster: Cluster) -> 
 
 
 @pytest.mark.asyncio
-async def test_joining_again_changes_addresses_only(cluster: Cluster) -> None:
+async def test_a_repeated_join_only_updates_the_members_addresses(cluster: Cluster) -> None:
     cluster.alive(N4)
     await cluster.join(N4)
     await cluster.admitted(N4)
@@ -63,13 +63,13 @@ async def test_a_wiped_node_replaces_its_former_identity(cluster: Cluster) -> No
 
 
 @pytest.mark.asyncio
-async def test_nobody_takes_the_leaders_name(cluster: Cluster) -> None:
+async def test_a_join_with_the_leaders_name_is_refused(cluster: Cluster) -> None:
     with pytest.raises(MembershipRefused, match="choose another name"):
         await cluster.join(member(1, "0000000b"))
 
 
 @pytest.mark.asyncio
-async def test_a_follower_sends_joiners_and_removers_to_the_leader(cluster: Cluster) -> None:
+async def test_a_follower_redirects_join_and_remove_requests_to_the_leader(cluster: Cluster) -> None:
     cluster.replica.follow(N2.identity)
     await cluster.inside.turn()
     for question in (cluster.join(N4), cluster.membership.remove("n3", cluster.inside.soon())):
@@ -79,7 +79,7 @@ async def test_a_follower_sends_joiners_and_removers_to_the_leader(cluster: Clus
 
 
 @pytest.mark.asyncio
-async def test_removal_takes_the_vote_then_the_row(cluster: Cluster) -> None:
+async def test_removal_drops_the_member_from_the_voters_and_then_from_the_directory(cluster: Cluster) -> None:
     await cluster.membership.remove("n3", cluster.inside.soon())
     assert cluster.replica.changes == [f"remove {N3.identity}"]
     assert cluster.names() == ["n1", "n2"]
@@ -89,7 +89,7 @@ async def test_removal_takes_the_vote_then_the_row(cluster: Cluster) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_removal_that_fails_after_the_vote_was_taken_has_an_unknown_outcome(cluster: Cluster) -> None:
+async def test_a_removal_that_fails_after_the_voter_change_has_an_unknown_outcome(cluster: Cluster) -> None:
     cluster.replica.refusal = Busy("The queue is full. Nothing was changed.")
     with pytest.raises(Busy, match=r"The queue is full\. The removal of n3") as failure:
         await cluster.membership.remove("n3", cluster.inside.soon())
@@ -97,7 +97,9 @@ async def test_a_removal_that_fails_after_the_vote_was_taken_has_an_unknown_outc
 
 
 @pytest.mark.asyncio
-async def test_a_farewell_ends(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_removed_members_address_is_dropped_after_the_retention_time(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(peer_addresses, "FORMER_ADDRESS_KEPT_S", 0.0)
     await cluster.membership.remove("n3", cluster.inside.soon())
     async with asyncio.timeout(60):
@@ -107,7 +109,7 @@ async def test_a_farewell_ends(cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_ends_follows_nobody_any_more(cluster: Cluster) -> None:
+async def test_a_closed_membership_ignores_late_timers_and_gossip_changes(cluster: Cluster) -> None:
     """Timers that ring while a node stops leave a traceback in the log of one that only left."""
     await cluster.join(N4)
     cluster.membership.close()
@@ -119,7 +121,7 @@ async def test_a_node_that_ends_follows_nobody_any_more(cluster: Cluster) -> Non
 
 
 @pytest.mark.asyncio
-async def test_a_row_without_a_vote_can_be_removed(cluster: Cluster) -> None:
+async def test_a_member_that_is_not_a_voter_is_removed_without_a_raft_change(cluster: Cluster) -> None:
     await cluster.join(N4)
     await cluster.membership.remove("n4", cluster.inside.soon())
     assert cluster.replica.changes == []
@@ -143,7 +145,7 @@ async def test_removal_below_a_live_majority_is_refused(cluster: Cluster) -> Non
 
 
 @pytest.mark.asyncio
-async def test_where_gossip_has_a_member_alive_it_is_dialled(cluster: Cluster) -> None:
+async def test_a_member_is_dialled_at_its_gossip_address_while_gossip_reports_it_alive(cluster: Cluster) -> None:
     moved = MemberInfo(N3.identity, "n3", "127.0.0.1:1", "127.0.0.1:2")
     for stranger in ("", "c2"):
         cluster.gossip.see(moved, cluster=stranger)
@@ -192,14 +194,14 @@ async def test_a_follower_leaves_by_asking_the_leader(cluster: Cluster) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_leader_hands_over_before_it_leaves(cluster: Cluster) -> None:
+async def test_a_leader_transfers_leadership_before_it_leaves(cluster: Cluster) -> None:
     await cluster.membership.leave(cluster.inside.soon())
     assert cluster.replica.changes == [f"transfer {N3.identity}"]
     assert cluster.calls[-1] == (N3.rest, "DELETE", "/nodes/n1")
 
 
 @pytest.mark.asyncio
-async def test_leaving_is_refused_or_times_out(cluster: Cluster) -> None:
+async def test_leave_fails_without_live_peers_as_the_last_voter_or_without_a_leader(cluster: Cluster) -> None:
     cluster.links.up.clear()
     with pytest.raises(MembershipRefused, match="bring the others back"):
         await cluster.membership.leave(cluster.inside.soon())
@@ -212,7 +214,7 @@ async def test_leaving_is_refused_or_times_out(cluster: Cluster) -> None:
 
 
 @pytest.mark.asyncio
-async def test_one_change_at_a_time(cluster: Cluster) -> None:
+async def test_a_second_membership_change_is_refused_while_the_first_is_running(cluster: Cluster) -> None:
     cluster.replica.hold = True
     first = asyncio.ensure_future(cluster.membership.remove("n3", cluster.inside.soon()))
     await asyncio.sleep(0)
@@ -225,7 +227,9 @@ async def test_one_change_at_a_time(cluster: Cluster) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_of_another_cluster_is_noticed_once(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_gossip_node_of_another_cluster_is_logged_once(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
     cluster.gossip.see(member(3, "0000000b"), cluster="c2")
     for _ in range(2):
         cluster.membership.on_gossip_change()
@@ -235,7 +239,7 @@ async def test_a_node_of_another_cluster_is_noticed_once(cluster: Cluster, caplo
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_lost_its_data_is_called_until_it_knows_us(
+async def test_a_member_that_lost_its_data_is_contacted_by_gossip_until_it_reappears(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.membership.on_foreign_peer(N3.identity)
@@ -263,7 +267,7 @@ async def test_a_member_that_lost_its_data_is_called_until_it_knows_us(
         (member(3, "0000000b"), Status.FAILED, []),
     ],
 )
-async def test_who_has_failed_in_gossip_is_called_when_its_link_comes_up(
+async def test_a_member_failed_in_gossip_is_contacted_when_its_raft_link_comes_up(
     cluster: Cluster, seen: MemberInfo, status: Status, called: list[str]
 ) -> None:
     cluster.gossip.see(seen, status)
@@ -273,7 +277,7 @@ async def test_who_has_failed_in_gossip_is_called_when_its_link_comes_up(
 
 
 @pytest.mark.asyncio
-async def test_a_founder_is_alone_until_it_lets_somebody_in(inside: Any) -> None:
+async def test_a_founder_persists_that_it_is_not_alone_before_admitting_the_first_member(inside: Any) -> None:
     written: list[bool] = []
     cluster = Cluster(inside, record_not_alone=lambda: written.append(cluster.membership.is_alone))
     await cluster.membership.write_me(inside.soon())
@@ -287,7 +291,7 @@ async def test_a_founder_is_alone_until_it_lets_somebody_in(inside: Any) -> None
 
 
 @pytest.mark.asyncio
-async def test_who_gives_way_lets_nobody_in(inside: Any) -> None:
+async def test_a_founder_about_to_join_another_cluster_refuses_joins(inside: Any) -> None:
     cluster = Cluster(inside, record_not_alone=lambda: None)
     assert cluster.membership.give_way()
     with pytest.raises(NotReady, match="about to join another cluster"):
@@ -300,7 +304,7 @@ async def test_who_gives_way_lets_nobody_in(inside: Any) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_vote_is_not_asked_for_before_the_joiner_can_be_reached(cluster: Cluster) -> None:
+async def test_a_joining_node_is_not_promoted_before_it_is_reachable(cluster: Cluster) -> None:
     await cluster.join(N4)
     await cluster.looked()
     assert cluster.replica.changes == []
@@ -325,7 +329,7 @@ async def test_a_joiner_that_is_removed_while_it_catches_up_gets_no_vote(cluster
 
 
 @pytest.mark.asyncio
-async def test_whose_vote_is_being_taken_is_not_given_it_back(cluster: Cluster) -> None:
+async def test_the_autopilot_does_not_promote_a_member_whose_removal_is_in_progress(cluster: Cluster) -> None:
     """It stands in the directory, is alive and has no vote, until the second half of its removal."""
     cluster.replica.hold = True
     removal = asyncio.ensure_future(cluster.membership.remove("n3", cluster.inside.soon()))
@@ -342,7 +346,7 @@ async def test_whose_vote_is_being_taken_is_not_given_it_back(cluster: Cluster) 
 
 
 @pytest.mark.asyncio
-async def test_who_left_gossip_goes_at_once_and_the_reason_is_kept(cluster: Cluster) -> None:
+async def test_a_member_that_left_gossip_is_removed_at_once_and_the_reason_is_recorded(cluster: Cluster) -> None:
     cluster.gossip.see(N3, Status.LEFT)
     cluster.membership.on_gossip_change()
     await cluster.until(lambda: cluster.names() == ["n1", "n2"])
@@ -358,7 +362,7 @@ async def test_who_left_gossip_goes_at_once_and_the_reason_is_kept(cluster: Clus
 
 
 @pytest.mark.asyncio
-async def test_who_failed_keeps_its_vote_and_whoever_is_removed_then_is_gone_for_gossip(cluster: Cluster) -> None:
+async def test_a_failed_member_stays_a_voter_until_removed_and_is_then_forced_out_of_gossip(cluster: Cluster) -> None:
     cluster.links.up.discard(N3.identity)
     cluster.gossip.see(N3, Status.FAILED)
     cluster.membership.on_gossip_change()
@@ -371,7 +375,7 @@ async def test_who_failed_keeps_its_vote_and_whoever_is_removed_then_is_gone_for
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("incarnation", "gone"), [(N3.identity, ["n3"]), ("n3.0000beef", [])])
-async def test_a_member_that_is_removed_before_it_has_failed_leaves_gossip_then(cluster, incarnation, gone) -> None:
+async def test_a_member_removed_while_alive_is_forced_out_of_gossip_once_it_fails(cluster, incarnation, gone) -> None:
     cluster.gossip.see(N3)
     cluster.membership.on_gossip_change()
     await cluster.membership.remove("n3", cluster.inside.soon())
@@ -383,7 +387,7 @@ async def test_a_member_that_is_removed_before_it_has_failed_leaves_gossip_then(
 
 
 @pytest.mark.asyncio
-async def test_a_member_that_another_node_has_removed_leaves_gossip_too(cluster) -> None:
+async def test_a_member_removed_by_another_node_is_forced_out_of_gossip_once_it_fails(cluster) -> None:
     cluster.gossip.see(N3)
     cluster.membership.on_gossip_change()
     await cluster.membership._store.write([Command(Op.DELETE, key_of(N3.identity))], deadline=cluster.inside.soon())
@@ -395,7 +399,7 @@ async def test_a_member_that_another_node_has_removed_leaves_gossip_too(cluster)
 
 
 @pytest.mark.asyncio
-async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Cluster) -> None:
+async def test_a_failed_promotion_is_retried_but_only_while_the_node_is_leader(cluster: Cluster) -> None:
     cluster.alive(N4)
     await cluster.join(N4)
     cluster.replica.catching_up.add(N4.identity)
@@ -427,7 +431,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     ids=["whoever is furthest", "only one has room", "all disks are full"],
 )
 @pytest.mark.asyncio
-async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_room(
+async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_free_space(
     impatient: None, cluster: Cluster, unready: tuple[MemberInfo, ...], heir: MemberInfo | None
 ) -> None:
     cluster.unready.update(info.rest for info in unready)
@@ -441,7 +445,9 @@ async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_roo
 
 
 @pytest.mark.asyncio
-async def test_one_older_member_holds_the_feature_level_back_and_none_comes_in_after_it(cluster: Cluster) -> None:
+async def test_an_older_member_blocks_the_feature_upgrade_and_older_nodes_cannot_join_after_it(
+    cluster: Cluster,
+) -> None:
     machine = cluster.replica.machine
     assert machine.feature_level == features.LATEST  # n1 was alone, and the others came with this version
     with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
@@ -460,7 +466,7 @@ async def test_one_older_member_holds_the_feature_level_back_and_none_comes_in_a
 
 
 @pytest.mark.asyncio
-async def test_the_copy_that_a_moved_member_left_behind_is_neither_dialled_nor_admitted(cluster: Cluster) -> None:
+async def test_a_stale_copy_at_a_moved_members_old_address_is_neither_dialled_nor_admitted(cluster: Cluster) -> None:
     moved = MemberInfo(N3.identity, N3.name, "127.0.0.9:1", "127.0.0.9:2")
     cluster.membership.caught_up()
     cluster.gossip.see_moved(moved, 1)

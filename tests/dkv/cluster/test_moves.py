@@ -45,7 +45,7 @@ def test_a_move_that_was_not_saved_is_not_counted(directory):
     assert start_at(directory, A).own_count == 0
 
 
-def test_no_damaged_byte_yields_a_wrong_count_or_address(directory, tmp_path):
+def test_a_corrupt_byte_in_the_moves_file_makes_the_move_count_unknown(directory, tmp_path):
     start_at(directory, B)
     whole = (tmp_path / MOVES_FILE).read_bytes()
     for place in range(len(whole)):
@@ -60,7 +60,7 @@ def test_no_damaged_byte_yields_a_wrong_count_or_address(directory, tmp_path):
     ("recorded", "count"),
     [([], 0), ([Move("b:1", "b:2", 2), Move("b:1", "b:2", 1)], 2), ([Move("a:1", "a:2", 2)], 3)],
 )
-def test_a_lost_count_stays_unknown_until_it_is_recovered_from_the_peers(tmp_path, recorded, count):
+def test_a_lost_move_count_stays_unknown_until_it_is_recovered_from_the_peers(tmp_path, recorded, count):
     assert [start_at(tmp_path, B).own_count for _ in range(2)] == [None, None]
     moves = start_at(tmp_path, B)
     moves.on_change = lambda: (tmp_path / MOVES_FILE).write_bytes(moves.encode())
@@ -68,7 +68,7 @@ def test_a_lost_count_stays_unknown_until_it_is_recovered_from_the_peers(tmp_pat
     assert start_at(tmp_path, C).own_count == count + 1
 
 
-def test_a_count_that_cannot_be_saved_is_not_announced(directory):
+def test_a_move_count_that_cannot_be_saved_is_not_announced(directory):
     moves = load_moves(directory, B)
     save_own_move(directory / "missing", moves, OS_FILES)
     assert moves.own_count is None
@@ -85,7 +85,7 @@ def test_a_count_that_cannot_be_saved_is_not_announced(directory):
         pytest.param(seen(A, None), False, id="an older version"),
     ],
 )
-def test_a_moved_member_is_followed_elsewhere_only_with_a_higher_count(process, is_left_behind):
+def test_a_moved_member_is_accepted_at_another_address_only_with_a_higher_move_count(process, is_left_behind):
     assert after_move_to_b().is_left_behind(process) is is_left_behind
 
 
@@ -107,13 +107,13 @@ def test_a_duplicate_that_the_cluster_has_not_accepted_does_not_lock_out_its_ori
         pytest.param([], [seen(B, 1)], None, id="the member was removed"),
     ],
 )
-def test_the_record_follows_the_members_row(rows, gossip, recorded):
+def test_the_recorded_move_of_a_member_follows_its_directory_entry(rows, gossip, recorded):
     moves = after_move_to_b()
     moves.follow([ME, *rows], gossip)
     assert moves.last_of(B.identity) == recorded
 
 
-def test_the_moves_of_peers_survive_a_restart_beside_the_nodes_own(tmp_path):
+def test_recorded_peer_moves_and_the_nodes_own_move_count_survive_a_restart(tmp_path):
     (tmp_path / MOVES_FILE).write_bytes(after_move_to_b().encode())
     restarted = load_moves(tmp_path, ME)
     assert (restarted.own_count, restarted.moved_peers()) == (0, [B])

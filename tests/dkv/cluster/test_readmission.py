@@ -67,11 +67,11 @@ def test_a_replica_that_has_moved_away_costs_no_identity(damaged_group, told, st
     assert judge(ME._replace(damaged_group=damaged_group), nodes(), [told], Others()).step is step
 
 
-def test_a_later_incarnation_of_its_name_is_somebody_else():
+def test_a_damaged_node_stops_if_its_name_now_belongs_to_another_incarnation():
     assert judge(Former("n1", "n1.ffffffff", CLUSTER), nodes(), [], Others()).step is Step.STOP
 
 
-def test_a_node_that_has_lost_its_identity_goes_by_its_name():
+def test_a_node_that_has_lost_its_identity_is_looked_up_by_its_name():
     assert judge(Former("n1"), nodes(), [], Others()).identity == ME.identity
     assert concerns(Former("n1"), nodes())
     assert not concerns(Former("n1"), nodes("234"))

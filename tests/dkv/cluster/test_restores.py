@@ -30,13 +30,13 @@ def lone(cluster, writes=0, yields_to=""):
         pytest.param(0, [Rival(A, False)], "", id="a starting node may be alone"),
     ],
 )
-def test_first_decision(writes, rivals, yields_to):
+def test_a_restored_node_yields_to_the_original_or_a_larger_more_written_or_older_cluster(writes, rivals, yields_to):
     rule = YieldRule(B)
     rule.decide(writes, rivals, 0)
     assert rule.yields_to == yields_to
 
 
-def test_a_node_resumes_once_the_original_has_long_been_silent():
+def test_a_restored_node_resumes_serving_once_the_original_cluster_has_long_been_silent():
     rule = YieldRule(B)
     rule.decide(0, [Rival(ORIGINAL, True)], 0)
     rule.decide(0, [], RESUME_S - 1)
@@ -57,21 +57,21 @@ def test_a_node_keeps_yielding_to_a_cluster_whose_only_answering_node_is_startin
 
 @pytest.mark.parametrize("rival", [Rival(ORIGINAL, True), Rival(C, True), lone(C, 1)])
 @pytest.mark.parametrize("older_ones", [[], [A]])
-def test_the_choice_is_made_again_once_the_rival_is_gone(rival, older_ones):
+def test_a_restored_node_decides_again_once_the_cluster_it_yielded_to_is_gone(rival, older_ones):
     rule = YieldRule(B)
     rule.decide(0, [rival], 0)
     rule.decide(0, [lone(each, 0, rival.cluster) for each in older_ones], 1, is_gone=True)
     assert rule.yields_to == (A if older_ones else "")
 
 
-def test_a_node_does_not_resume_while_the_chosen_one_is_down():
+def test_a_restored_node_keeps_yielding_while_the_chosen_restored_node_is_down():
     rule = YieldRule(B)
     rule.decide(0, [lone(A)], 0)
     rule.decide(0, [lone(C, 0, A)], 1000)
     assert rule.yields_to == A
 
 
-def test_exactly_one_ends_up_serving_despite_outdated_answers():
+def test_exactly_one_restored_node_ends_up_serving_despite_outdated_replies():
     for seed in range(300):
         rng = random.Random(seed)
         rules = {cluster: YieldRule(cluster) for cluster in (A, B, C)}

@@ -37,11 +37,11 @@ MEMBERS = ["n1.00000000", "n2.00000000", "n3.00000000"]
         ("new", 1),
     ],
 )
-def test_a_version_tells_its_level(version, level):
+def test_each_version_maps_to_its_feature_level(version, level):
     assert features.spoken_by(version) == level
 
 
-def test_this_version_speaks_the_latest_level():
+def test_the_current_version_supports_the_latest_feature_level():
     assert features.spoken_by(dkv.__version__) == features.LATEST
 
 
@@ -58,11 +58,11 @@ def test_this_version_speaks_the_latest_level():
         ([seen("n2"), seen("n3"), seen("n4", "0.1.0")], {}),
     ],
 )
-def test_who_holds_the_cluster_back(others, why):
+def test_lagging_reports_which_members_block_a_feature_upgrade(others, why):
     assert lagging(MEMBERS[0], MEMBERS, others) == why
 
 
-def test_a_node_that_does_not_read_what_is_written_is_not_let_in():
+def test_a_node_too_old_for_the_clusters_feature_level_cannot_join():
     check_version("n4", "0.1.0", features.FIRST)
     check_version("n4", dkv.__version__, features.LATEST)
     with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
@@ -73,7 +73,7 @@ class Machine:
     feature_level = 1
 
 
-def test_the_log_file_follows_the_level_once_and_tries_again_where_the_disk_was_full():
+def test_the_log_format_is_upgraded_once_with_the_level_and_retried_after_a_full_disk():
     raised, outcomes = [], [DiskFull("full"), None]
 
     def background(work, done):

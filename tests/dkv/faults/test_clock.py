@@ -36,7 +36,7 @@ class Hand:
         (-5.0, 2.0, [1000.0, 1000.0, 1015.0]),
     ],
 )
-def test_what_the_clock_shows_after_0_1_and_10_seconds(jump_s, rate, shown):
+def test_a_faulty_clock_shows_the_expected_times_after_a_jump_and_rate_change(jump_s, rate, shown):
     hand = Hand()
     clock = FaultyClock(hand)
     clock.drift(jump_s, rate)
@@ -50,7 +50,7 @@ def test_what_the_clock_shows_after_0_1_and_10_seconds(jump_s, rate, shown):
     ("jump_s", "rate", "ahead_s", "real_s"),
     [(0.0, 1.0, 2.0, 2.0), (0.0, 4.0, 2.0, 0.5), (0.0, 0.5, 2.0, 4.0), (7.0, 2.0, 2.0, 1.0), (-6.0, 2.0, 2.0, 4.0)],
 )
-def test_how_long_to_sleep(jump_s, rate, ahead_s, real_s):
+def test_until_converts_a_faulty_clock_deadline_into_real_sleep_time(jump_s, rate, ahead_s, real_s):
     hand = Hand()
     clock = FaultyClock(hand)
     clock.drift(jump_s, rate)
@@ -61,7 +61,7 @@ def test_how_long_to_sleep(jump_s, rate, ahead_s, real_s):
     assert clock.until(due - 1) == 0.0
 
 
-def test_changes_begin_where_the_clock_stands():
+def test_a_new_clock_fault_starts_from_the_clocks_current_reading():
     hand = Hand()
     clock = FaultyClock(hand)
     clock.drift(5.0, 2.0)
@@ -79,7 +79,7 @@ def test_changes_begin_where_the_clock_stands():
 
 @settings(derandomize=True, max_examples=200)
 @given(st.lists(st.tuples(st.floats(0.0, 5.0), st.floats(-20.0, 20.0), st.sampled_from([0.01, 0.5, 1.0, 3.0, 100.0]))))
-def test_it_never_goes_backwards(steps):
+def test_the_faulty_monotonic_clock_never_goes_backwards(steps):
     hand = Hand()
     clock = FaultyClock(hand)
     before = clock.now()
@@ -92,7 +92,7 @@ def test_it_never_goes_backwards(steps):
         before = clock.now()
 
 
-def test_the_wall_jumps_in_both_directions_and_is_right_again_when_healed():
+def test_the_faulty_wall_clock_can_jump_backwards_and_is_correct_again_when_healed():
     hand = Hand(5000.0)
     wall = FaultyWall(hand.now)
     wall.drift(-100.0, 2.0)
@@ -103,7 +103,7 @@ def test_the_wall_jumps_in_both_directions_and_is_right_again_when_healed():
     assert (wall.now(), wall.offset_s, wall.rate) == (5010.0, 0.0, 1.0)
 
 
-def test_both_by_the_fault_port_s_words():
+def test_a_fault_document_sets_both_clocks_and_notifies_listeners():
     hand, wall, told = Hand(), Hand(50.0), []
     faults = ClockFaults(hand, wall.now)
     faults.on_change.append(lambda: told.append(faults.monotonic.now()))
@@ -135,14 +135,14 @@ def test_both_by_the_fault_port_s_words():
         ({"wall": 3}, "Expected `object`"),
     ],
 )
-def test_what_is_no_fault_of_a_clock(document, sentence):
+def test_an_invalid_clock_fault_is_refused_and_changes_nothing(document, sentence):
     faults = ClockFaults()
     with pytest.raises(BadRequest, match=sentence):
         faults.set(document)
     assert faults.status()["monotonic"]["rate"] == 1.0
 
 
-def test_the_machine_s_clock_knows_how_long_to_sleep():
+def test_until_on_the_real_clock_returns_the_remaining_time_or_zero():
     clock = MonotonicClock()
     assert clock.until(clock.now() - 1) == 0.0
     assert 0 < clock.until(clock.now() + 100) <= 100
@@ -159,7 +159,7 @@ def test_until_its_first_fault_the_clock_runs_no_interpreted_code():
     assert frames == []
 
 
-def test_a_caller_that_has_kept_the_function_sees_a_later_fault():
+def test_a_saved_reference_to_now_reflects_a_later_clock_fault():
     clock = FaultyClock(Hand())
     now = clock.now
     clock.drift(10.0, 1.0)

@@ -27,14 +27,14 @@ HEALTHY = {"full": False, "io_error": False, "fsync_delay_s": 0.0, "volatile": F
         ({"torn": True}, 'requires "volatile"'),
     ],
 )
-def test_a_document_that_makes_no_sense_changes_nothing(faults, document, complaint):
+def test_an_invalid_disk_fault_document_is_refused_and_changes_nothing(faults, document, complaint):
     faults.disk.set({"full": True})
     with pytest.raises(ValueError, match=complaint):
         faults.disk.set(document)
     assert faults.disk.status() == {**HEALTHY, "full": True}
 
 
-def test_each_document_replaces_the_one_before(faults):
+def test_each_disk_fault_document_replaces_the_previous_one(faults):
     assert faults.disk.status() == HEALTHY
     faults.disk.set({"volatile": True, "torn": True, "fsync_delay_s": 1})
     assert faults.disk.status() == {**HEALTHY, "volatile": True, "torn": True, "fsync_delay_s": 1.0}
@@ -45,7 +45,7 @@ def test_each_document_replaces_the_one_before(faults):
     assert DiskState() == faults.disk.state
 
 
-def test_what_a_fault_refuses_is_counted_until_the_next_one(faults):
+def test_operations_refused_by_a_disk_fault_are_counted_until_it_is_healed(faults):
     faults.disk.set({"full": True})
     faults.disk.before_sync()
     assert faults.disk.effects == 0
@@ -86,7 +86,7 @@ def operations(files, directory):
         ("io_error", errno.EIO, {"create", "write", "sync", "rename", "fsync_directory"}),
     ],
 )
-def test_which_operation_meets_which_fault(faults, tmp_path, fault, number, refused, volatile):
+def test_each_disk_fault_fails_exactly_the_expected_file_operations(faults, tmp_path, fault, number, refused, volatile):
     verbs, opened = operations(faults.disk.files, tmp_path)
     faults.disk.set({fault: True, "volatile": volatile})
     for name, operation in verbs.items():
@@ -101,7 +101,7 @@ def test_which_operation_meets_which_fault(faults, tmp_path, fault, number, refu
         file.close()
 
 
-def test_a_full_disk_has_no_room(faults, tmp_path):
+def test_free_bytes_reflects_the_full_and_free_bytes_faults(faults, tmp_path):
     assert faults.disk.files.free_bytes(tmp_path) > 0
     faults.disk.set({"full": True})
     assert faults.disk.files.free_bytes(tmp_path) == 0
@@ -109,7 +109,7 @@ def test_a_full_disk_has_no_room(faults, tmp_path):
     assert faults.disk.files.free_bytes(tmp_path) == 4096
 
 
-def test_a_slow_disk_takes_its_time_at_every_fsync(faults, tmp_path):
+def test_a_slow_disk_delays_every_fsync(faults, tmp_path):
     faults.disk.set({"fsync_delay_s": 0.25})
     write(faults.disk.files, tmp_path / "file", b"content")
     faults.disk.files.fsync_directory(tmp_path)
@@ -141,7 +141,7 @@ def read(files, path):
         file.close()
 
 
-def test_what_was_not_flushed_is_read_and_lost(faults, tmp_path, after_power_loss):
+def test_unflushed_data_is_readable_but_lost_at_a_power_loss(faults, tmp_path, after_power_loss):
     files = faults.disk.files
     faults.disk.set({"volatile": True})
     write(files, tmp_path / "flushed", b"content")
@@ -169,7 +169,7 @@ def test_a_rename_is_lost_until_its_directory_is_flushed(faults, tmp_path, after
     assert contents(after_power_loss(tmp_path)) == {"file": b"new"}
 
 
-def test_a_flushed_name_of_unflushed_bytes(faults, tmp_path, after_power_loss):
+def test_a_renamed_but_unflushed_file_is_empty_after_a_power_loss(faults, tmp_path, after_power_loss):
     """The classic: written, renamed, directory flushed, file not."""
     files = faults.disk.files
     faults.disk.set({"volatile": True})
@@ -180,7 +180,7 @@ def test_a_flushed_name_of_unflushed_bytes(faults, tmp_path, after_power_loss):
     assert contents(after_power_loss(tmp_path)) == {"file": b""}
 
 
-def test_an_orderly_end_loses_nothing(faults, tmp_path):
+def test_flushing_the_faulty_disk_persists_all_pending_writes_and_renames(faults, tmp_path):
     files = faults.disk.files
     faults.disk.set({"volatile": True, "torn": True})
     write(files, tmp_path / "part", b"content" * 1000, sync=False)
@@ -190,7 +190,7 @@ def test_an_orderly_end_loses_nothing(faults, tmp_path):
     assert faults.disk.open_files == set()
 
 
-def test_names_are_used_again(faults, tmp_path):
+def test_file_names_can_be_reused_on_a_volatile_disk(faults, tmp_path):
     files = faults.disk.files
     faults.disk.set({"volatile": True})
     for content in (b"one", b"two", b"three"):
@@ -206,7 +206,7 @@ def test_names_are_used_again(faults, tmp_path):
     assert faults.disk.open_files == set()
 
 
-def test_an_open_file_stays_readable_without_its_name(faults, tmp_path):
+def test_an_open_file_stays_readable_after_it_is_unlinked(faults, tmp_path):
     files = faults.disk.files
     faults.disk.set({"volatile": True})
     write(files, tmp_path / "file", b"content")
@@ -216,7 +216,7 @@ def test_an_open_file_stays_readable_without_its_name(faults, tmp_path):
     file.close()
 
 
-def test_death_at_a_flush_comes_before_it(faults, tmp_path, after_power_loss, PowerLoss):
+def test_a_kill_at_an_fsync_happens_before_the_data_is_flushed(faults, tmp_path, after_power_loss, PowerLoss):
     faults.disk.set({"volatile": True})
     faults.points.arm({"fsync": {"kill_at": 2}})
     write(faults.disk.files, tmp_path / "first", b"content")
@@ -226,7 +226,7 @@ def test_death_at_a_flush_comes_before_it(faults, tmp_path, after_power_loss, Po
     faults.disk.heal()
 
 
-def test_a_torn_write_leaves_a_part_that_is_no_whole_sector(faults, tmp_path, after_power_loss):
+def test_a_torn_write_leaves_a_prefix_that_ends_inside_a_sector(faults, tmp_path, after_power_loss):
     faults.disk.set({"volatile": True, "torn": True})
     lengths = set()
     for number in range(20):
@@ -243,7 +243,7 @@ def test_a_torn_write_leaves_a_part_that_is_no_whole_sector(faults, tmp_path, af
 
 @settings(max_examples=30, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(writes=st.lists(st.tuples(st.binary(min_size=1, max_size=3000), st.booleans()), max_size=12))
-def test_torn_writes_leave_what_was_flushed(writes, faults, tmp_path_factory):
+def test_torn_writes_never_damage_flushed_data(writes, faults, tmp_path_factory):
     directory = tmp_path_factory.mktemp("torn")
     faults.disk.set({"volatile": True, "torn": True})
     file = faults.disk.files.create(directory / "file")
@@ -269,7 +269,7 @@ def test_torn_writes_leave_what_was_flushed(writes, faults, tmp_path_factory):
 D, E = Path("/d"), Path("/e")
 
 
-def test_a_rename_is_seen_and_not_done():
+def test_a_pending_rename_is_visible_before_it_is_done_on_disk():
     renames = Renames()
     renames.add(D / "part", D / "file")
     assert renames.on_disk(D / "file") == D / "part"
@@ -284,7 +284,7 @@ def test_a_rename_is_seen_and_not_done():
     assert renames.directories() == []
 
 
-def test_a_chain_is_followed_and_done_in_order():
+def test_chained_pending_renames_are_resolved_and_executed_in_order():
     renames = Renames()
     renames.add(D / "a", D / "b")
     renames.add(D / "x", D / "y")
@@ -296,7 +296,7 @@ def test_a_chain_is_followed_and_done_in_order():
     assert renames.take_into(D) == [(D / "x", D / "y")]
 
 
-def test_a_name_may_be_taken_again():
+def test_a_second_pending_rename_to_the_same_name_replaces_the_first():
     renames = Renames()
     renames.add(D / "old", D / "kept")
     renames.add(D / "new", D / "kept")
@@ -331,7 +331,7 @@ class Twin:
         ([("write", 0, b"XXX"), ("write", 1, b"y")], b"XyXdef"),
     ],
 )
-def test_a_program_sees_what_it_wrote(changes, seen):
+def test_reads_see_unflushed_writes_while_the_disk_stays_unchanged(changes, seen):
     disk = Twin(b"abcdef")
     unflushed = Unflushed(6)
     for verb, *arguments in changes:
@@ -348,7 +348,7 @@ CHANGES = st.tuples(st.integers(0, 60), st.binary(min_size=1, max_size=30), st.i
 
 @settings(max_examples=150, derandomize=True, deadline=None)
 @given(base=st.binary(max_size=40), changes=st.lists(CHANGES, max_size=12), read=st.tuples(*[st.integers(0, 80)] * 2))
-def test_torn_writes_beneath_do_not_show_and_do_not_stay(base, changes, read):
+def test_torn_writes_on_disk_are_hidden_from_reads_and_repaired_by_the_flush(base, changes, read):
     disk, twin, unflushed = Twin(base), Twin(base), Unflushed(len(base))
     for offset, data, torn_bytes in changes:
         twin.write(offset, data)

@@ -50,7 +50,7 @@ def entries_in(directory):
     return [entry.index for entry in entries]
 
 
-def test_a_full_disk_refuses_a_first_start_and_no_later_one(tmp_path, faults):
+def test_a_full_disk_prevents_the_first_start_but_not_a_restart(tmp_path, faults):
     faults.disk.set({"full": True})
     with pytest.raises(StartupError, match="make room"), opened(tmp_path / "new", faults):
         pass
@@ -63,7 +63,7 @@ def test_a_full_disk_refuses_a_first_start_and_no_later_one(tmp_path, faults):
         assert storage.group(1).state.last_index == 2
 
 
-def test_a_full_disk_is_survived(storage, faults):
+def test_commits_raise_disk_full_and_succeed_again_once_there_is_free_space(storage, faults):
     append(storage)
     faults.disk.set({"full": True})
     assert storage.free_bytes() < storage.reserve_bytes
@@ -79,7 +79,7 @@ def test_a_full_disk_is_survived(storage, faults):
 
 
 @pytest.mark.parametrize("volatile", [False, True])
-def test_a_failing_disk_is_fatal(storage, faults, tmp_path, after_power_loss, volatile):
+def test_an_io_error_during_a_commit_is_fatal(storage, faults, tmp_path, after_power_loss, volatile):
     append(storage)
     faults.disk.set({"io_error": True, "volatile": volatile})
     with pytest.raises(FatalError, match=r"journal failed \(\[Errno 5\] Input/output error\): .* unknown"):
@@ -94,7 +94,7 @@ def test_a_slow_disk_delays_every_commit(storage, faults):
     assert faults.slept == [0.5, 0.5]
 
 
-def test_what_one_turn_does_passes_its_points(storage, faults):
+def test_each_kind_of_commit_hits_its_own_crash_points(storage, faults):
     def passed():
         before = faults.points.hits()
         storage.commit()
@@ -117,7 +117,9 @@ def test_what_one_turn_does_passes_its_points(storage, faults):
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_death_around_a_commit(storage, faults, tmp_path, after_power_loss, PowerLoss, when):
+def test_an_entry_survives_a_kill_after_its_commit_but_not_before(
+    storage, faults, tmp_path, after_power_loss, PowerLoss, when
+):
     faults.disk.set({"volatile": True})
     append(storage)
     faults.points.arm({f"append.{when}_commit": {"kill_at": 2}})
@@ -156,7 +158,7 @@ class Life:
 
 
 @pytest.mark.parametrize("torn", [False, True])
-def test_a_power_loss_at_every_fsync_of_a_life(
+def test_a_power_loss_at_any_fsync_keeps_all_acknowledged_commits(
     tmp_path_factory,
     faults,
     after_power_loss,

@@ -80,7 +80,7 @@ def start(tmp_path):
     return start
 
 
-def test_a_full_disk_is_answered_and_passes(start):
+def test_a_node_refuses_writes_on_a_full_disk_and_accepts_them_again_afterwards(start):
     with start() as node:
         assert node.command(cmd="set", key="a", val="1")[0] == 200
         node.fault("disk", {"full": True})
@@ -99,7 +99,7 @@ def test_a_full_disk_is_answered_and_passes(start):
         assert node.command(cmd="get", key="b")[1]["val"] == "2"
 
 
-def test_a_failing_disk_ends_the_node_and_loses_nothing(start):
+def test_an_io_error_ends_the_node_and_acknowledged_writes_survive(start):
     with start() as node:
         assert node.command(cmd="set", key="a", val="1")[0] == 200
         node.fault("disk", {"io_error": True})
@@ -110,7 +110,7 @@ def test_a_failing_disk_ends_the_node_and_loses_nothing(start):
         assert node.command(cmd="get", key="a")[1]["val"] == "1"
 
 
-def test_a_power_loss_in_the_midst_of_writes(start):
+def test_acknowledged_writes_survive_a_power_loss_during_writes(start):
     with start() as node:
         node.fault("disk", {"volatile": True, "torn": True})
         acknowledged = 6  # Before the count begins, which a young node's own flushes may use up.

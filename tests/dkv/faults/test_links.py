@@ -62,7 +62,7 @@ def test_rules_are_replaced_as_a_whole_and_shown_as_given():
         ({"n2": {"send": {"messages": {"Vote": {"loss": 1}}}}}, "No message is called 'Vote'"),
     ],
 )
-def test_what_is_no_rule_changes_nothing(document, sentence):
+def test_an_invalid_link_rule_is_refused_and_changes_nothing(document, sentence):
     faults = links()
     faults.set({"n2": {"send": {"cut": True}}})
     with pytest.raises(BadRequest, match=sentence):
@@ -70,7 +70,7 @@ def test_what_is_no_rule_changes_nothing(document, sentence):
     assert faults.status() == {"n2": {"send": {"cut": True}}}
 
 
-def test_rules_for_some_messages_are_shown_as_given_and_go_by_names_that_are_known():
+def test_per_message_rules_are_shown_as_given_and_unknown_message_names_are_refused():
     faults = LinkFaults(random.Random(0), Hand(), names=("Vote", "AppendReply"))
     rule = {"n2": {"send": {"delay_s": 0.5, "messages": {"Vote": {"duplicate": 1.0}}}}}
     faults.set(rule)
@@ -80,7 +80,7 @@ def test_rules_for_some_messages_are_shown_as_given_and_go_by_names_that_are_kno
 
 
 @pytest.mark.parametrize(("identity", "name"), [("n1.3f9a2c1b", "n1"), ("n1", "n1"), ("a-b_c.0", "a-b_c")])
-def test_names(identity, name):
+def test_name_in_extracts_the_node_name_from_an_identity(identity, name):
     assert name_in(identity) == name
 
 
@@ -105,7 +105,7 @@ async def test_shapers_follow_the_rules_of_their_peer_and_direction():
 
 
 @pytest.mark.asyncio
-async def test_a_shaper_lets_out_when_its_time_comes():
+async def test_a_shaper_delivers_a_delayed_message_when_it_is_due():
     faults = LinkFaults(random.Random(0))
     faults.set({"n2": {"send": {"delay_s": 0.02}}})
     shaper, came = faults.shaper("n2", Direction.SEND), asyncio.Event()
@@ -119,7 +119,7 @@ async def test_a_shaper_lets_out_when_its_time_comes():
 
 
 @pytest.mark.asyncio
-async def test_passage_waits_for_both_directions():
+async def test_passage_waits_until_neither_direction_of_the_link_is_cut():
     faults = links()
     await faults.passage("n2")
     faults.set({"n2": {"receive": {"cut": True}}})
@@ -132,7 +132,7 @@ async def test_passage_waits_for_both_directions():
     await waiting
 
 
-def test_who_watches_is_told_until_he_goes():
+def test_a_listener_is_not_notified_of_rule_changes_after_it_is_unregistered():
     faults = links()
     told = []
 
@@ -149,7 +149,7 @@ def test_who_watches_is_told_until_he_goes():
     assert told == ["first"]
 
 
-def test_what_is_buried_is_closed_when_its_way_out_is_open_again():
+def test_a_connection_abandoned_during_a_cut_is_closed_when_the_link_heals():
     faults = links()
     faults.set({"n2": {"send": {"cut": True}}, "n3": {"send": {"cut": True}}})
     two, three = Grave(), Grave()
@@ -198,20 +198,20 @@ def drained(sorter, now=0.0):
         (Course(loss=1.0, messages={"vote": STRAIGHT}), []),
     ],
 )  # fmt: skip
-def test_what_comes_out_when(course, comes):
+def test_the_sorter_delivers_each_message_type_according_to_its_rule(course, comes):
     sorter = Sorter(random.Random(0), course)
     assert sorter.is_straight == (course == Course())
     sent(sorter, "vote", "append", "ping")
     assert sorted(drained(sorter)) == sorted(comes)
 
 
-def test_what_is_done_to_whom_is_counted():
+def test_fault_effects_are_counted_separately_for_per_message_rules():
     sorter = Sorter(random.Random(0), Course(duplicate=1.0, messages={"vote": Shape(loss=1.0)}))
     sent(sorter, "vote", "append")
     assert sorter.effects == {"doubled": 1, "vote lost": 1}
 
 
-def test_a_change_lets_out_what_waited_under_its_own_rule():
+def test_removing_a_per_message_rule_releases_only_the_messages_that_it_held():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True), "append": Shape(delay_s=60.0)}))
     sent(sorter, "vote", "append", "ping")
     assert list(sorter.take_due(0.0)) == ["ping"]
@@ -224,7 +224,7 @@ def test_a_change_lets_out_what_waited_under_its_own_rule():
     assert sorter.waiting_bytes == 0
 
 
-def test_what_is_let_out_still_meets_what_happens_to_all():
+def test_a_message_released_from_its_own_rule_still_obeys_the_rule_for_the_whole_link():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True)}))
     sent(sorter, "vote")
     sorter.reshape(Course(cut=True), 1.0)
@@ -234,7 +234,7 @@ def test_what_is_let_out_still_meets_what_happens_to_all():
     assert list(sorter.take_due(4.0)) == ["vote", "vote"]
 
 
-def test_a_cleared_one_is_empty():
+def test_a_cleared_sorter_delivers_nothing():
     sorter = Sorter(random.Random(0), Course(messages={"vote": Shape(cut=True)}))
     sent(sorter, "vote", "append")
     sorter.clear()

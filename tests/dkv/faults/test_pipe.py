@@ -31,7 +31,7 @@ def drained(pipe, now=0.0):
     return out
 
 
-def test_a_straight_pipe_lets_everything_out_at_once_and_in_order():
+def test_a_pipe_without_faults_delivers_everything_at_once_and_in_order():
     pipe = Pipe(random.Random(0))
     assert pipe.is_straight
     for thing in "abc":
@@ -42,7 +42,7 @@ def test_a_straight_pipe_lets_everything_out_at_once_and_in_order():
     assert (pipe.waiting_bytes, pipe.is_straight, pipe.effects) == (0, True, {})
 
 
-def test_delay():
+def test_a_delayed_message_is_delivered_only_after_the_delay():
     pipe = Pipe(random.Random(0), Shape(delay_s=2.0))
     pipe.put("a", 1, 10.0)
     assert list(pipe.take_due(11.9)) == []
@@ -50,7 +50,7 @@ def test_delay():
     assert pipe.effects == {"delayed": 1}
 
 
-def test_jitter_keeps_the_order():
+def test_jitter_does_not_reorder_messages():
     #            lost doubled overtaken jitter, each
     rng = Draws(0.9, 0.9, 0.9, 1.0, 0.9, 0.9, 0.9, 0.0)
     pipe = Pipe(rng, Shape(delay_s=1.0, jitter_s=0.5))
@@ -59,7 +59,7 @@ def test_jitter_keeps_the_order():
     assert drained(pipe) == [(1.5, "late"), (1.5, "early")]
 
 
-def test_what_is_overtaken_comes_later_and_nothing_else_does():
+def test_reordering_delays_only_the_overtaken_message():
     rng = Draws(0.9, 0.9, 0.0, 0.0, 0.5, 0.9, 0.9, 0.9, 0.0)
     pipe = Pipe(rng, Shape(reorder=0.5))
     pipe.put("first", 1, 0.0)
@@ -68,7 +68,7 @@ def test_what_is_overtaken_comes_later_and_nothing_else_does():
     assert pipe.effects == {"overtaken": 1, "delayed": 1}
 
 
-def test_duplicates_and_losses():
+def test_duplication_delivers_a_message_twice_and_loss_drops_it():
     pipe = Pipe(random.Random(0), Shape(duplicate=1.0))
     pipe.put("a", 1, 0.0)
     assert drained(pipe) == [(0.0, "a"), (0.0, "a")]
@@ -89,13 +89,13 @@ def test_duplicates_and_losses():
         (Kind.STREAM, Shape(duplicate=1.0, reorder=1.0), 1),
     ],
 )
-def test_what_may_happen_to_which_kind(kind, worst, arrives):
+def test_the_kind_of_a_message_determines_which_faults_apply_to_it(kind, worst, arrives):
     pipe = Pipe(random.Random(0), worst)
     pipe.put("it", 1, 0.0, kind)
     assert len(drained(pipe)) == arrives
 
 
-def test_a_cut_holds_everything_and_the_heal_lets_it_out_in_order():
+def test_a_cut_holds_all_messages_and_healing_delivers_them_in_order():
     pipe = Pipe(random.Random(0), Shape(delay_s=1.0))
     pipe.put("under way", 1, 0.0)
     pipe.reshape(Shape(cut=True), 0.5)
@@ -108,7 +108,7 @@ def test_a_cut_holds_everything_and_the_heal_lets_it_out_in_order():
     assert drained(pipe, 100.0) == [(100.0, "under way"), (100.0, "sent meanwhile"), (100.0, "sent after")]
 
 
-def test_a_cut_that_comes_while_things_are_taken_out_counts_at_once():
+def test_a_cut_during_delivery_holds_the_remaining_messages_at_once():
     pipe = Pipe(random.Random(0))
     pipe.put("a", 1, 0.0)
     pipe.put("b", 1, 0.0)
@@ -119,7 +119,7 @@ def test_a_cut_that_comes_while_things_are_taken_out_counts_at_once():
     assert len(pipe) == 1
 
 
-def test_a_rate_that_is_lifted_no_longer_counts_for_what_waits():
+def test_lifting_a_rate_limit_releases_waiting_messages_at_once():
     pipe = Pipe(random.Random(0), Shape(rate_bytes_s=1.0))
     for thing in range(3):
         pipe.put(thing, 100, 0.0)
@@ -154,7 +154,7 @@ steps = st.lists(st.tuples(st.floats(0.0, 2.0), st.one_of(st.integers(0, 500), s
 
 @settings(derandomize=True, max_examples=scaled(300))
 @given(steps, st.integers(0, 2**32))
-def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_changes(steps, seed):
+def test_without_loss_or_reordering_each_message_arrives_once_and_in_order(steps, seed):
     pipe, now, count, out = Pipe(random.Random(seed)), 0.0, 0, []
     for pause_s, step in steps:
         now += pause_s
@@ -177,7 +177,7 @@ def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_
     st.floats(10.0, 1e5),
     st.integers(0, 2**32),
 )
-def test_a_rate_is_obeyed(frames, rate, seed):
+def test_a_rate_limit_spaces_messages_by_their_size(frames, rate, seed):
     pipe, now, sizes = Pipe(random.Random(seed), Shape(rate_bytes_s=rate, delay_s=0.5)), 0.0, []
     for pause_s, size in frames:
         now += pause_s
@@ -192,7 +192,7 @@ def test_a_rate_is_obeyed(frames, rate, seed):
 
 @settings(derandomize=True, max_examples=100)
 @given(st.integers(0, 2**32), st.floats(0.0, 1.0), st.floats(0.0, 1.0), st.floats(0.0, 1.0))
-def test_nothing_comes_that_was_not_sent_nor_before_its_time_nor_more_than_twice(seed, loss, duplicate, reorder):
+def test_only_sent_messages_arrive_within_their_delay_range_and_at_most_twice(seed, loss, duplicate, reorder):
     shape = Shape(loss=loss, duplicate=duplicate, reorder=reorder, delay_s=0.1, jitter_s=0.05)
     pipe = Pipe(random.Random(seed), shape)
     for number in range(50):
@@ -205,7 +205,7 @@ def test_nothing_comes_that_was_not_sent_nor_before_its_time_nor_more_than_twice
     assert all(thing * 0.01 + 0.1 <= time <= thing * 0.01 + 0.15 + OVERTAKEN_S + 0.05 for time, thing in out)
 
 
-def test_reordering_is_true_and_as_frequent_as_asked():
+def test_reordering_changes_the_order_at_about_the_configured_rate():
     pipe = Pipe(random.Random(1), Shape(reorder=0.3))
     for number in range(1000):
         pipe.put(number, 10, number * 0.001)

@@ -20,13 +20,13 @@ def points(deaths):
     return Points(kill=lambda: deaths.append("killed"))
 
 
-def test_there_is_a_sentence_for_each_of_them():
+def test_every_crash_point_has_a_description():
     rooms = {name.partition(".")[0] for name in POINTS}
     assert rooms == {"fsync", "append", "vote", "trim", "checkpoint", "snapshot", "send", "answer", "apply"}
     assert all(sentence.endswith(".") and len(sentence) > 20 for sentence in POINTS.values())
 
 
-def test_it_kills_at_the_kth_passage_from_now_and_only_there(points, deaths):
+def test_an_armed_crash_point_kills_only_at_its_kth_hit_after_arming(points, deaths):
     points.hit("fsync")
     points.arm({"fsync": {"kill_at": 2}})
     points.hit("fsync")
@@ -39,7 +39,7 @@ def test_it_kills_at_the_kth_passage_from_now_and_only_there(points, deaths):
     assert points.hits() == {**dict.fromkeys(POINTS, 0), "fsync": 4, "send.before": 1}
 
 
-def test_arming_replaces_what_was_armed(points, deaths):
+def test_arming_crash_points_replaces_the_previously_armed_ones(points, deaths):
     points.arm({"fsync": {"kill_at": 1}, "vote.after_commit": {"kill_at": 3}})
     assert points.status() == {"fsync": {"kill_at": 1}, "vote.after_commit": {"kill_at": 3}}
     points.arm({"trim.after_commit": {"kill_at": 1}})
@@ -63,19 +63,19 @@ def test_arming_replaces_what_was_armed(points, deaths):
         ({"fsync": {"kill_at": 1}, "apply": {"kill_at": 1}}, "no crash point 'apply'"),
     ],
 )
-def test_an_order_that_makes_no_sense_changes_nothing(points, deaths, wanted, complaint):
+def test_an_invalid_arming_request_is_refused_and_changes_nothing(points, deaths, wanted, complaint):
     points.arm({"send.after": {"kill_at": 1}})
     with pytest.raises(ValueError, match=complaint):
         points.arm(wanted)
     assert points.status() == {"send.after": {"kill_at": 1}}
 
 
-def test_no_shell_passes_an_unknown_point(points):
+def test_hitting_an_unknown_crash_point_fails_an_assertion(points):
     with pytest.raises(AssertionError, match="not a crash point"):
         points.hit("lunch")
 
 
-def test_the_death_is_sigkill():
+def test_an_armed_crash_point_kills_the_process_with_sigkill():
     script = (
         'from dkv.faults.points import Points; p = Points(); p.arm({"fsync": {"kill_at": 1}}); p.hit("fsync"); print()'
     )

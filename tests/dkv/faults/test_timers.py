@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(not linux.has_timers(), reason="this system has 
 
 
 @pytest.mark.parametrize(("base_s", "fault_s"), [(0.0005, 0), (0, 0.0005), (0.0004, 0.0004)])
-def test_half_a_millisecond_delays_messages_and_forwarded_requests(base_s, fault_s):
+def test_a_sub_millisecond_delay_applies_to_messages_and_forwarded_requests(base_s, fault_s):
     async def message(faults):
         arrived = asyncio.Event()
         faults.shaper("n2", Direction.RECEIVE).put(arrived.set, 1, Kind.MESSAGE)
@@ -55,7 +55,7 @@ def test_timers_keep_their_order_and_wake_the_loop_only_when_one_is_due(monkeypa
     assert len(wake_ups) <= 4
 
 
-def test_faults_add_to_the_base_delay_which_is_no_effect_of_a_fault():
+def test_a_fault_delay_adds_to_the_base_delay_and_the_base_delay_counts_as_no_effect():
     pipe = Pipe(random.Random(0), base_delay_s=1.0)
     pipe.put("message", 1, now=10.0)
     assert (pipe.next_due(), pipe.effects) == (11.0, {})

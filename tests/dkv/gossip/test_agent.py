@@ -88,7 +88,7 @@ async def test_members_find_each_other_change_their_tags_and_leave(tmp_path: Pat
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_who_is_restarted_rejoins_alone_and_who_left_does_not(tmp_path: Path) -> None:
+async def test_a_restarted_member_rejoins_by_itself_unless_it_had_left(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
@@ -128,7 +128,7 @@ async def test_two_sides_that_restart_while_they_are_cut_off_find_each_other_aga
 
 
 @pytest.mark.asyncio
-async def test_a_seed_that_comes_late_is_found(tmp_path: Path) -> None:
+async def test_a_seed_node_that_starts_late_is_still_joined(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         late = bind(LOOPBACK)
         early = await made.ours("n1", profile=QUICK, join=(late.address,))
@@ -140,7 +140,7 @@ async def test_a_seed_that_comes_late_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_cut_link_is_silence_and_heals(tmp_path: Path) -> None:
+async def test_members_lose_each_other_on_a_cut_link_and_reunite_when_it_heals(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         faults = LinkFaults(random.Random(1))
         one = await made.ours("n1", profile=QUICK, faults=faults)
@@ -156,7 +156,7 @@ async def test_a_cut_link_is_silence_and_heals(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_clock_that_jumps_ends_nobody(tmp_path: Path) -> None:
+async def test_gossip_continues_and_members_stay_alive_after_clock_jumps(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         clock = FaultyClock(MonotonicClock())
         one = await made.ours("n1", profile=QUICK, clock=clock)
@@ -170,7 +170,7 @@ async def test_a_clock_that_jumps_ends_nobody(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_strangers_are_counted_and_change_nothing(tmp_path: Path) -> None:
+async def test_agents_with_a_wrong_key_or_label_are_refused_and_counted(tmp_path: Path) -> None:
     keys = Keyring(bytes(16)), Keyring(bytes(range(32)))
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK, keyring=keys[0])
@@ -186,7 +186,7 @@ async def test_strangers_are_counted_and_change_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_keyring_on_disk_outweighs_the_one_that_is_given(tmp_path: Path) -> None:
+async def test_a_keyring_on_disk_takes_priority_over_the_configured_one(tmp_path: Path) -> None:
     new = Keyring(bytes(range(16)))
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK, keyring=new)
@@ -197,7 +197,7 @@ async def test_a_keyring_on_disk_outweighs_the_one_that_is_given(tmp_path: Path)
 
 
 @pytest.mark.asyncio
-async def test_of_two_members_of_one_name_the_later_is_silent(tmp_path: Path) -> None:
+async def test_a_second_member_with_the_same_name_loses_the_conflict_and_is_ignored(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         two = await made.ours("n2", profile=QUICK, join=(one.agent.address,))
@@ -229,7 +229,7 @@ async def test_a_connection_that_arrives_during_the_stop_is_closed(tmp_path: Pat
 
 
 @pytest.mark.asyncio
-async def test_strangers_that_say_nothing_keep_nobody_out(tmp_path: Path) -> None:
+async def test_many_silent_connections_do_not_prevent_a_member_from_joining(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         silent = [await asyncio.open_connection(*one.agent.address) for _ in range(2 * STREAMS_MAX)]
@@ -242,7 +242,7 @@ async def test_strangers_that_say_nothing_keep_nobody_out(tmp_path: Path) -> Non
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_state_of_thousands_is_taken(tmp_path: Path) -> None:
+async def test_a_push_pull_state_with_thousands_of_members_is_accepted(tmp_path: Path) -> None:
     """Larger than what is read on the event loop, and than a connection's first share of memory."""
     many = [
         NodeState(incarnation=1, node=f"far-{i}", address=Address("127.0.0.1", 1 + i), state=State.LEFT)
@@ -266,7 +266,7 @@ async def test_a_state_of_thousands_is_taken(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_monitor_that_does_not_read_is_not_waited_for(tmp_path: Path) -> None:
+async def test_an_rpc_monitor_that_does_not_read_has_a_bounded_buffer_and_blocks_nothing(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
         reader, writer = await asyncio.open_connection(*one.rpc)

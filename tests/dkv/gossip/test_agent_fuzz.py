@@ -18,7 +18,7 @@ GROWTH_BYTES_MAX = 256 * 1024 * 1024
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_an_agent_under_fire_lives_and_loses_nobody(tmp_path: Path, seed: int) -> None:
+async def test_a_fuzzed_agent_keeps_running_with_all_members_and_bounded_memory(tmp_path: Path, seed: int) -> None:
     before = psutil.Process().memory_info().rss
     reports = await fuzz(tmp_path, seed, SHARE)
     assert all(report.cases > 100 for report in reports)

@@ -48,7 +48,9 @@ async def cluster(made: World, keyring: Keyring | None) -> tuple[Ours, Ours, Ser
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("keyring", [None, KEY], ids=["plain", "encrypted"])
-async def test_both_kinds_see_ask_and_tell_each_other(tmp_path: Path, keyring: Keyring | None) -> None:
+async def test_dkv_and_serf_agents_exchange_membership_events_and_queries(
+    tmp_path: Path, keyring: Keyring | None
+) -> None:
     async with world(tmp_path) as made:
         one, two, first, second = await cluster(made, keyring)
         assert (await second.members())["n2"] == ("alive", {"role": "dkv", "id": "n2.0123abcd"})
@@ -69,7 +71,7 @@ async def test_both_kinds_see_ask_and_tell_each_other(tmp_path: Path, keyring: K
 
 
 @pytest.mark.asyncio
-async def test_serfs_command_line_serves_our_operators(tmp_path: Path) -> None:
+async def test_the_serf_command_line_works_against_a_dkv_agent(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one, _, first, _ = await cluster(made, None)
         told = members_in(await serf("members", "-format=json", rpc=one.rpc))
@@ -93,7 +95,7 @@ async def test_serfs_command_line_serves_our_operators(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_who_is_killed_fails_and_is_forced_to_leave(tmp_path: Path) -> None:
+async def test_a_killed_member_of_either_kind_is_marked_failed_and_can_be_forced_to_leave(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         await asyncio.gather(lose_an_agent(made), lose_one_of_ours(made))
 
@@ -122,7 +124,7 @@ async def lose_one_of_ours(made: World) -> None:
 
 
 @pytest.mark.asyncio
-async def test_who_leaves_has_left_and_never_failed(tmp_path: Path) -> None:
+async def test_a_member_that_leaves_gracefully_is_seen_as_left_and_never_as_failed(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one, two, first, second = await cluster(made, None)
         watch = await made.watch(first.rpc)
@@ -143,7 +145,7 @@ async def test_who_leaves_has_left_and_never_failed(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("paused", ["n2", "s1"])
-async def test_a_pause_is_refuted(tmp_path: Path, paused: str) -> None:
+async def test_a_paused_member_refutes_its_suspicion_after_resuming(tmp_path: Path, paused: str) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=LONG_SUSPICION)
         child = await made.child("n2", one.agent.address)
@@ -161,7 +163,7 @@ async def test_a_pause_is_refuted(tmp_path: Path, paused: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_keys_rotate_over_both_kinds(tmp_path: Path) -> None:
+async def test_key_rotation_works_across_dkv_and_serf_agents(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one, two, first, second = await cluster(made, KEY)
         old, new = (key_as_text(ring.primary) for ring in (KEY, NEW_KEY))
@@ -179,7 +181,7 @@ async def test_keys_rotate_over_both_kinds(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_name_belongs_to_whom_the_others_know_by_it(tmp_path: Path) -> None:
+async def test_a_name_conflict_is_won_by_the_member_that_the_others_already_know(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one, two, first, second = await cluster(made, None)
         twin = await made.ours("s1", join=(one.agent.address,))

@@ -40,7 +40,7 @@ def contacts(**known: Address) -> Contacts:
 # --- whom to call -----------------------------------------------------------------------------------------------------
 
 
-def test_seeds_and_known_are_called_until_they_are_with_us() -> None:
+def test_seeds_and_remembered_members_are_contacted_until_they_are_members() -> None:
     calls = contacts(b=B, c=C)
     assert set(calls.choose([A, HERE], {HERE}, {"n1"}, 0.0)) == {A, B, C}
     assert set(calls.choose([A], {HERE, A}, {"n1", "b"}, 1.0)) == {C}  # b is known of; Serf itself calls the failed
@@ -48,13 +48,13 @@ def test_seeds_and_known_are_called_until_they_are_with_us() -> None:
     assert calls.known == {}
 
 
-def test_the_known_are_forgotten_after_a_day_and_called_in_bounds() -> None:
+def test_remembered_members_are_contacted_in_limited_numbers_and_forgotten_after_a_day() -> None:
     calls = contacts(**{f"m{i}": Address("10.0.0.1", i + 1) for i in range(100)})
     assert len(calls.choose([], {HERE}, (), 0.0)) == CALLED_MAX
     assert calls.choose([], {HERE}, (), KNOWN_FOR_S + 1) == []
 
 
-def test_pauses_grow_and_begin_anew_when_company_comes_or_goes() -> None:
+def test_join_retry_pauses_grow_and_reset_when_the_node_gains_or_loses_all_peers() -> None:
     calls = contacts()
     alone = [calls.pause_s(alone=True) for _ in range(12)]
     assert alone[0] < 0.3
@@ -73,7 +73,7 @@ def test_pauses_grow_and_begin_anew_when_company_comes_or_goes() -> None:
     assert not calls.is_early(1000)
 
 
-def test_that_nobody_answers_is_said_now_and_then() -> None:
+def test_the_warning_that_no_seed_answers_is_rate_limited() -> None:
     calls, why = contacts(), {"127.0.0.1:2": "Connection refused"}
     said = [now for now in range(600) if calls.complaint(why, float(now))]
     assert said[0] == 5
@@ -99,7 +99,7 @@ class FullDisk(OsFiles):
 
 
 @pytest.mark.asyncio
-async def test_what_is_noted_is_there_after_a_restart(tmp_path: Path) -> None:
+async def test_members_clocks_and_keyring_are_restored_after_a_restart(tmp_path: Path) -> None:
     memory = Memory(tmp_path, OS_FILES, lambda: Clocks(5, 6, 7), print)
     snapshot, keyring = await memory.recall()
     assert (snapshot.alive, keyring) == ({}, None)
@@ -116,7 +116,7 @@ async def test_what_is_noted_is_there_after_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_after_our_own_leave_nobody_is_remembered(tmp_path: Path) -> None:
+async def test_no_members_are_restored_after_the_node_itself_has_left(tmp_path: Path) -> None:
     memory = Memory(tmp_path, OS_FILES, lambda: Clocks(5, 6, 7), print)
     await memory.recall()
     memory.note(joined("a", A))
@@ -131,7 +131,7 @@ async def test_after_our_own_leave_nobody_is_remembered(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_full_disk_is_complained_of_and_written_anew_later(tmp_path: Path) -> None:
+async def test_a_snapshot_write_on_a_full_disk_is_reported_and_retried_later(tmp_path: Path) -> None:
     files, complaints = FullDisk(), list[str]()
     memory = Memory(tmp_path, files, Clocks, complaints.append)
     await memory.recall()
@@ -165,7 +165,9 @@ def _times() -> list[float]:
     return [0.0]
 
 
-def test_lines_are_limited_and_the_missing_are_counted(times: list[float], caplog: pytest.LogCaptureFixture) -> None:
+def test_gossip_log_lines_are_rate_limited_and_dropped_lines_are_counted(
+    times: list[float], caplog: pytest.LogCaptureFixture
+) -> None:
     shown = list[LogLine]()
     journal = Journal(lambda: times[0], lambda: 1_000_000_000.0, shown.append)
     with caplog.at_level(logging.DEBUG, "dkv.gossip"):
@@ -181,7 +183,7 @@ def test_lines_are_limited_and_the_missing_are_counted(times: list[float], caplo
     assert journal.tail.since("INFO") == shown
 
 
-def test_strangers_get_a_line_every_few_seconds(times: list[float]) -> None:
+def test_refused_foreign_packets_are_logged_only_once_every_few_seconds(times: list[float]) -> None:
     shown = list[LogLine]()
     journal = Journal(lambda: times[0], lambda: 0.0, shown.append)
     for _ in range(1000):
@@ -204,12 +206,12 @@ def test_strangers_get_a_line_every_few_seconds(times: list[float]) -> None:
         ("::1", ("::1", 7946)),
     ],
 )
-def test_places(place: str, address: tuple[str, int]) -> None:
+def test_read_place_parses_valid_addresses_with_a_default_port(place: str, address: tuple[str, int]) -> None:
     assert read_place(place, 7946) == address
 
 
 @pytest.mark.parametrize("place", ["", ":80", "db:", "db:x", "db:0", "db:70000", "[::1]x", "[]"])
-def test_no_places(place: str) -> None:
+def test_read_place_raises_not_found_for_an_invalid_address(place: str) -> None:
     with pytest.raises(NotFound):
         read_place(place, 7946)
 
@@ -217,7 +219,7 @@ def test_no_places(place: str) -> None:
 # --- what the node sees -----------------------------------------------------------------------------------------------
 
 
-def test_a_view_remembers_since_when_a_status_is_so() -> None:
+def test_a_member_view_records_when_its_status_last_changed() -> None:
     def member(name: str, status: Status, **tags: str) -> Member:
         return Member(node=name, address=A, tags=tags, status=status)
 

@@ -124,7 +124,7 @@ def flips(data: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
-def test_every_prefix_of_a_datagram(vector: Vector) -> None:
+def test_a_truncated_datagram_never_crashes_and_is_refused_if_encrypted_or_checksummed(vector: Vector) -> None:
     understood = sum(try_datagram(prefix, vector) for prefix in prefixes(vector.data))
     if vector.envelope.keyring or "crc" in vector.name:
         # Below five bytes the type of a checksum is no checksum, but then it is nothing else either.
@@ -133,13 +133,13 @@ def test_every_prefix_of_a_datagram(vector: Vector) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
-def test_every_prefix_of_a_stream(vector: Vector) -> None:
+def test_every_truncated_stream_is_refused(vector: Vector) -> None:
     assert not any(try_stream(prefix, vector) for prefix in prefixes(vector.data))
 
 
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
 @pytest.mark.slow
-def test_datagrams_with_a_wrong_bit(vector: Vector) -> None:
+def test_a_datagram_with_a_flipped_bit_never_crashes_and_is_refused_if_encrypted(vector: Vector) -> None:
     understood = [try_datagram(flipped, vector) for flipped in flips(vector.data)]
     if vector.envelope.keyring:
         assert not any(understood)
@@ -147,7 +147,7 @@ def test_datagrams_with_a_wrong_bit(vector: Vector) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
-def test_streams_with_a_wrong_bit(vector: Vector) -> None:
+def test_a_stream_with_a_flipped_bit_never_crashes_and_is_refused_if_encrypted(vector: Vector) -> None:
     understood = [try_stream(flipped, vector) for flipped in flips(vector.data)]
     if vector.envelope.keyring:
         assert not any(understood)
@@ -155,7 +155,7 @@ def test_streams_with_a_wrong_bit(vector: Vector) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
-def test_wrong_bits_under_the_wrapping(vector: Vector) -> None:
+def test_corrupted_inner_messages_are_decoded_or_refused_without_crashing(vector: Vector) -> None:
     """What encryption and checksums keep from the decoders inside, unless the sender itself is hostile."""
     for message in decode_packet(vector.data, vector.envelope).messages:
         for data in [*flips(messages.encode(message)), *prefixes(messages.encode(message))]:
@@ -176,7 +176,7 @@ NOISE = st.lists(
 
 @settings(derandomize=True, max_examples=scaled(400))
 @given(TYPES, NOISE)
-def test_noise(kind: int, noise: bytes) -> None:
+def test_random_bytes_are_decoded_or_refused_by_every_decoder_without_crashing(kind: int, noise: bytes) -> None:
     data = bytes((kind,)) + noise
     for vector in (UDP[0], next(each for each in UDP if each.envelope.keyring)):
         try_datagram(data, vector)
@@ -197,7 +197,7 @@ INSIDE = [
 
 
 @pytest.mark.parametrize("data", INSIDE)
-def test_what_queries_carry_cut_and_flipped(data: bytes) -> None:
+def test_truncated_or_corrupted_query_payloads_are_decoded_or_refused_without_crashing(data: bytes) -> None:
     for damaged in [*prefixes(data), *flips(data)]:
         tried(decode_member, encode_member, damaged)
         tried(decode_key_response, encode_key_response, damaged)

@@ -26,21 +26,21 @@ def packed(codes: list[tuple[int, int]]) -> bytes:
 
 @settings(derandomize=True, max_examples=200)
 @given(st.binary(max_size=300) | st.lists(st.sampled_from([b"Node", b"Addr", b"\0" * 9]), max_size=90).map(b"".join))
-def test_there_and_back(data: bytes) -> None:
+def test_lzw_compression_round_trips(data: bytes) -> None:
     assert lzw_decompress(lzw_compress(data), len(data)) == data
 
 
 @pytest.mark.parametrize("size", [3_000, 4_096, 30_000])
-def test_there_and_back_through_full_tables(size: int) -> None:
+def test_lzw_round_trips_data_that_fills_the_code_table(size: int) -> None:
     data = random.Random(size).randbytes(size)
     assert lzw_decompress(lzw_compress(data), size) == data
 
 
-def test_a_code_that_names_the_entry_about_to_be_made() -> None:
+def test_a_code_that_refers_to_the_next_table_entry_is_decoded() -> None:
     assert lzw_decompress(packed([(CLEAR, 9), (97, 9), (258, 9), (END, 9)]), 10) == b"aaa"
 
 
-def test_a_table_that_fills_up_without_a_clear_code() -> None:
+def test_decoding_continues_when_the_table_fills_up_without_a_clear_code() -> None:
     """Other encoders go on with what they have learnt, and so do Go's decoder and ours."""
     codes, width, newest = [(CLEAR, 9)], 9, 257
     for _ in range(5_000):
@@ -60,19 +60,19 @@ def test_a_table_that_fills_up_without_a_clear_code() -> None:
         pytest.param([(97, 9), (98, 9), (258, 9), (CLEAR, 9), (258, 9), (END, 9)], id="an entry that was forgotten"),
     ],
 )
-def test_codes_that_name_nothing(codes: list[tuple[int, int]]) -> None:
+def test_an_undefined_lzw_code_is_refused(codes: list[tuple[int, int]]) -> None:
     with pytest.raises(BadPacket, match="invalid code"):
         lzw_decompress(packed(codes), 1000)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x00", packed([(CLEAR, 9), (97, 9)]), lzw_compress(b"abcdef")[:-2]])
-def test_streams_without_an_end(data: bytes) -> None:
+def test_an_lzw_stream_without_an_end_code_is_refused_as_truncated(data: bytes) -> None:
     with pytest.raises(BadPacket, match="truncated"):
         lzw_decompress(data, 1000)
 
 
 @pytest.mark.slow
-def test_a_bomb_goes_off_at_the_limit() -> None:
+def test_a_decompression_bomb_is_refused_at_the_size_limit() -> None:
     bomb = lzw_compress(bytes(3_000_000))
     assert len(bomb) < 4_000
     with pytest.raises(BadPacket, match="more than 65536 bytes"):

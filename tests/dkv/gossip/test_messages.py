@@ -91,30 +91,30 @@ MEMBERS = st.builds(Member, node=NAMES, address=ADDRESSES, tags=TAGS, status=st.
 
 @settings(derandomize=True, max_examples=scaled(300))
 @given(MESSAGES)
-def test_messages(message: messages.Message) -> None:
+def test_memberlist_messages_round_trip(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
 @settings(derandomize=True, max_examples=scaled(300))
 @given(SERF_MESSAGES)
-def test_serf_messages(message: serf_messages.SerfMessage) -> None:
+def test_serf_messages_round_trip(message: serf_messages.SerfMessage) -> None:
     assert serf_messages.decode(serf_messages.encode(message)) == message
 
 
 @settings(derandomize=True, max_examples=60)
 @given(STATES)
-def test_states(state: SerfState) -> None:
+def test_serf_states_round_trip(state: SerfState) -> None:
     assert decode_state(encode_state(state)) == state
 
 
 @settings(derandomize=True, max_examples=60)
 @given(MEMBERS | st.none(), BYTES)
-def test_what_messages_carry(member: Member | None, key: bytes) -> None:
+def test_member_and_key_request_payloads_round_trip(member: Member | None, key: bytes) -> None:
     assert decode_member(encode_member(member)) == member
     assert decode_key_request(encode_key_request(KeyRequest(key))) == KeyRequest(key)
 
 
-def test_the_ring_of_events_as_agents_lay_it_out() -> None:
+def test_a_state_round_trips_with_its_events_in_serfs_ring_buffer_layout() -> None:
     """The newest first: its slot lies before the others'."""
     events = tuple(PastEvents(ltime, (PastEvent("e"),)) for ltime in (512, 3, 511))
     state = SerfState(ltime=1, event_ltime=513, query_ltime=1, status_ltimes={}, events=events)
@@ -123,11 +123,11 @@ def test_the_ring_of_events_as_agents_lay_it_out() -> None:
 
 @settings(derandomize=True, max_examples=60)
 @given(TAGS)
-def test_tags(tags: dict[str, str]) -> None:
+def test_tags_round_trip(tags: dict[str, str]) -> None:
     assert decode_tags(encode_tags(tags)) == tags
 
 
-def test_tags_of_others() -> None:
+def test_legacy_tags_are_decoded_and_sanitized_and_malformed_tags_are_refused() -> None:
     assert decode_tags(b"") == {"role": ""}
     assert decode_tags(b"legacy") == {"role": "legacy"}
     assert decode_tags(b"\x1b[2J") == {"role": "\ufffd[2J"}
@@ -139,7 +139,7 @@ def test_tags_of_others() -> None:
             decode_tags(meta)
 
 
-def test_tags_that_are_too_large() -> None:
+def test_encoding_tags_over_512_bytes_raises_too_large() -> None:
     with pytest.raises(TooLarge, match="the limit is 512"):
         encode_tags({"rest": "x" * 512})
 
@@ -158,7 +158,7 @@ def alive(**changed: bytes) -> messages.Message:
     return messages.decode(b"\x04" + fields({**WHOLE, **changed}))
 
 
-def test_an_alive_of_other_writers() -> None:
+def test_an_alive_message_decodes_the_same_from_alternative_msgpack_encodings() -> None:
     plain = messages.Alive(incarnation=1, node="a", address=Address("127.0.0.1", 7946), meta=b"\xff\x80")
     assert alive() == plain
     assert alive(Vsn=array([integer(number) for number in OUR_VERSIONS])) == plain
@@ -167,7 +167,7 @@ def test_an_alive_of_other_writers() -> None:
 
 
 @pytest.mark.parametrize("nothing", [b"\xc0", b"\xa0", b"\xc4\0", b"\x90"])
-def test_an_alive_without_versions(nothing: bytes) -> None:
+def test_an_alive_message_without_versions_is_accepted(nothing: bytes) -> None:
     message = alive(Vsn=nothing)
     assert isinstance(message, messages.Alive)
     assert message.versions is None
@@ -196,24 +196,24 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("changed", REFUSED.values(), ids=REFUSED)
-def test_an_alive_that_cannot_be(changed: dict[str, bytes]) -> None:
+def test_an_alive_message_with_an_invalid_field_is_refused(changed: dict[str, bytes]) -> None:
     with pytest.raises(BadPacket):
         alive(**changed)
 
 
-def test_a_source_of_one_half_is_none() -> None:
+def test_a_ping_source_with_only_an_address_or_only_a_port_is_ignored() -> None:
     for half in ({"SourceAddr": raw(b"\x7f\0\0\1")}, {"SourcePort": integer(1)}):
         ping = messages.decode(b"\x00" + fields({"SeqNo": integer(1), **half}))
         assert ping == messages.Ping(sequence=1)
 
 
-def test_fields_that_are_missing_are_zero() -> None:
+def test_missing_message_fields_decode_as_zero_values() -> None:
     assert messages.decode(b"\x00\x80") == messages.Ping(sequence=0)
     assert messages.decode(b"\x02\xc0") == messages.Ack(sequence=0)
     assert serf_messages.decode(b"\x00" + fields({"Node": text("a")})) == serf_messages.LeaveIntent(ltime=0, node="a")
 
 
-def test_key_responses() -> None:
+def test_key_responses_round_trip() -> None:
     for response in (
         KeyResponse(result=True, keys=("a", "b"), primary_key="a"),
         KeyResponse(result=False, message="no"),
@@ -221,7 +221,7 @@ def test_key_responses() -> None:
         assert decode_key_response(encode_key_response(response)) == response
 
 
-def test_entries_of_a_state_that_cannot_be_are_left_out() -> None:
+def test_invalid_entries_in_a_serf_state_are_skipped_and_counted() -> None:
     def mapping(*pairs: tuple[bytes, bytes]) -> bytes:
         return bytes((0x80 | len(pairs),)) + b"".join(key + value for key, value in pairs)
 
@@ -239,12 +239,12 @@ def test_entries_of_a_state_that_cannot_be_are_left_out() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x03\x80", b"\x02", b"\x02\x81\xa5LTime\xa1x", b"\x02\x81\xa6Events\x01"])
-def test_states_that_cannot_be(data: bytes) -> None:
+def test_a_malformed_serf_state_is_refused(data: bytes) -> None:
     with pytest.raises(BadPacket):
         decode_state(data)
 
 
-def test_filters_that_cannot_be() -> None:
+def test_malformed_query_filters_are_refused_and_unknown_ones_round_trip() -> None:
     for data in (b"", b"\x00\x01", b"\x00\xdd\xff\xff\xff\xff", b"\x01\x91\x01"):
         with pytest.raises(BadPacket):
             decode_filter(data)
@@ -266,6 +266,6 @@ PAYLOADS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("payload", PAYLOADS.values(), ids=PAYLOADS)
-def test_serf_messages_that_cannot_be(payload: bytes) -> None:
+def test_a_malformed_serf_message_is_refused(payload: bytes) -> None:
     with pytest.raises(BadPacket):
         serf_messages.decode(payload)

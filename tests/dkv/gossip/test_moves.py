@@ -30,7 +30,7 @@ def is_elsewhere(cluster: Cluster, at: str) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("away_s", [0, 2, 4, 8, 20, 60])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_member_is_found_elsewhere_at_once_however_long_it_was_away(seed: int, away_s: float) -> None:
+def test_a_member_returning_at_a_new_address_is_accepted_at_once_after_any_absence(seed: int, away_s: float) -> None:
     cluster = without_c(seed)
     cluster.run(away_s)
     cluster.add("c", ELSEWHERE, "c.1").join([cluster.address("a")], cluster.now)
@@ -39,7 +39,7 @@ def test_a_member_is_found_elsewhere_at_once_however_long_it_was_away(seed: int,
         assert all(is_elsewhere(cluster, at) for at in "abc")
 
 
-def test_a_namesake_is_not_taken_for_it() -> None:
+def test_a_node_with_the_same_name_but_another_identity_is_not_accepted_as_moved() -> None:
     cluster = without_c(1)
     cluster.add("c", ELSEWHERE, "c.2").join([cluster.address("a")], cluster.now)
     cluster.run(3)
@@ -47,7 +47,7 @@ def test_a_namesake_is_not_taken_for_it() -> None:
 
 
 @pytest.mark.parametrize("there", ["nobody", "a copy", "ourselves"])
-def test_a_member_looks_who_is_at_its_former_address(there: str) -> None:
+def test_a_moved_member_probes_its_former_address_and_reports_a_conflict_only_for_a_copy(there: str) -> None:
     bench = Bench("b", meta=b"a.1", identity_in=bytes.decode)
     bench.hear(alive("a", 5, STRANGER, b"a.1"), alive("a", 5, STRANGER, b"a.1"))
     (asked,) = bench.swim.streams_to_open(0.0)

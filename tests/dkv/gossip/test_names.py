@@ -7,7 +7,7 @@ from tests.dkv.resolver import resolve_by
 
 
 @pytest.mark.asyncio
-async def test_a_name_stands_for_all_its_addresses() -> None:
+async def test_a_host_name_resolves_to_its_distinct_addresses_up_to_a_limit() -> None:
     resolve_by({"db": ["10.0.0.1", "fd00::1", "10.0.0.1"], "many": [f"10.0.0.{last}" for last in range(99)]})
     assert await look_up("db:80", 1) == [("10.0.0.1", 80), ("fd00::1", 80)]
     assert len(await look_up("many", 1)) == ADDRESSES_MAX
@@ -27,10 +27,12 @@ async def test_a_name_stands_for_all_its_addresses() -> None:
         pytest.param("10.0.0.1 10.0.1.1", "0.0.0.0", "10.0.1.1", "10.0.1.1", id="answers in turn move nobody"),
     ],
 )
-def test_which_address_is_told(ips: str, bound: str, current: str, chosen: str) -> None:
+def test_the_advertised_address_is_a_local_non_loopback_one_that_the_node_listens_on(
+    ips: str, bound: str, current: str, chosen: str
+) -> None:
     assert choose_own(ips.split(), bound, current, lambda ip: ip.endswith("1")) == chosen
 
 
-def test_an_address_that_nobody_listens_on_is_not_told() -> None:
+def test_an_address_of_a_family_that_the_node_does_not_listen_on_is_not_advertised() -> None:
     with pytest.raises(NotFound, match="no IPv4 address"):
         choose_own(["fd00::1"], "0.0.0.0")

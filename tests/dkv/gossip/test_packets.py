@@ -42,7 +42,9 @@ def with_checksum(data: bytes) -> bytes:
 @pytest.mark.parametrize("label", [b"", b"dc1", b"l" * 255])
 @pytest.mark.parametrize("checksum", [False, True])
 @pytest.mark.parametrize("compressed", [False, True])
-def test_there_and_back(keyring: Keyring | None, label: bytes, checksum: bool, compressed: bool) -> None:
+def test_packets_round_trip_with_any_label_encryption_checksum_and_compression(
+    keyring: Keyring | None, label: bytes, checksum: bool, compressed: bool
+) -> None:
     envelope = Envelope(label, keyring)
     for count in (1, 2, 3):
         data = peer_packet(PARTS[:count], envelope, nonce=NONCE, checksum=checksum, compressed=compressed)
@@ -50,7 +52,7 @@ def test_there_and_back(keyring: Keyring | None, label: bytes, checksum: bool, c
 
 
 @pytest.mark.parametrize("envelope", [Envelope(), Envelope(b"dc1"), Envelope(b"dc1", Keyring(KEY))])
-def test_what_has_room_fits(envelope: Envelope) -> None:
+def test_parts_that_fill_the_available_space_give_a_packet_of_exactly_the_maximum_size(envelope: Envelope) -> None:
     part = messages.encode(User(payload=b"x" * 30))
     count = envelope.room_bytes() // (len(part) + PART_OVERHEAD_BYTES)
     last = envelope.room_bytes() - count * (len(part) + PART_OVERHEAD_BYTES) - PART_OVERHEAD_BYTES
@@ -72,14 +74,14 @@ STRANGERS = {
 
 
 @pytest.mark.parametrize(("sender", "receiver"), STRANGERS.values(), ids=STRANGERS)
-def test_strangers(sender: Envelope, receiver: Envelope) -> None:
+def test_a_packet_with_a_different_label_or_encryption_is_refused(sender: Envelope, receiver: Envelope) -> None:
     data = encode_packet(PARTS, sender, nonce=NONCE)
     assert decode_packet(data, sender).messages == SAID
     with pytest.raises(BadPacket):
         decode_packet(data, receiver)
 
 
-def test_a_label_in_the_clear_does_not_lend_itself_to_another_packet() -> None:
+def test_replacing_the_cleartext_label_of_an_encrypted_packet_makes_decryption_fail() -> None:
     """The label is under the authentication: exchanging it outside is noticed."""
     ours = Envelope(b"dc1", Keyring(KEY))
     data = encode_packet(PARTS, Envelope(b"dc2", Keyring(KEY)), nonce=NONCE)
@@ -87,12 +89,12 @@ def test_a_label_in_the_clear_does_not_lend_itself_to_another_packet() -> None:
         decode_packet(data.replace(b"dc2", b"dc1", 1), ours)
 
 
-def test_a_rotated_key_still_opens() -> None:
+def test_a_packet_encrypted_with_the_previous_key_still_decrypts() -> None:
     before, after = Envelope(b"", Keyring(KEY)), Envelope(b"", Keyring(OTHER_KEY, KEY))
     assert decode_packet(encode_packet(PARTS, before, nonce=NONCE), after).messages == SAID
 
 
-def test_the_checksum_is_right_under_the_encryption_and_nowhere_else() -> None:
+def test_a_checksum_is_verified_and_allowed_only_as_the_outermost_plaintext_layer() -> None:
     inner = with_checksum(PARTS[0])
     assert decode_packet(inner) == Packet(SAID[:1])
     for data in (loose_compound([inner]), compress(inner), with_checksum(inner)):
@@ -106,7 +108,7 @@ NEWER = bytes((200,)) + b"a newer member's"
 
 
 @pytest.mark.parametrize("broken", [NEWER, b"", b"\x02", b"\x04\x80", b"\x09\x80", b"\x07", b"\x07\x05", b"\x06\x80"])
-def test_a_part_that_is_not_understood_costs_only_itself(broken: bytes) -> None:
+def test_an_invalid_part_of_a_compound_packet_is_rejected_and_the_others_are_kept(broken: bytes) -> None:
     packet = decode_packet(loose_compound([PARTS[0], broken, *PARTS[1:]]))
     assert packet.messages == SAID
     assert len(packet.rejected) == 1
@@ -114,7 +116,7 @@ def test_a_part_that_is_not_understood_costs_only_itself(broken: bytes) -> None:
         decode_packet(broken)
 
 
-def test_a_compound_that_is_cut_keeps_its_complete_parts() -> None:
+def test_a_truncated_compound_packet_keeps_its_complete_parts() -> None:
     data = compound(PARTS)
     lengths = 2 + 2 * len(PARTS)
     for size in range(len(data)):
@@ -134,14 +136,14 @@ def nested(depth: int, *, wrap: str) -> bytes:
 
 
 @pytest.mark.parametrize("wrap", ["compound", "compress", "both"])
-def test_nesting_has_an_end(wrap: str) -> None:
+def test_a_packet_nested_deeper_than_the_limit_is_refused(wrap: str) -> None:
     assert decode_packet(nested(WRAPS_MAX, wrap=wrap)) == Packet(SAID[:1])
     for depth in (WRAPS_MAX + 1, 12):
         with pytest.raises(BadPacket, match="nested more than"):
             decode_packet(nested(depth, wrap=wrap))
 
 
-def test_a_datagram_of_nothing_but_messages() -> None:
+def test_the_number_of_messages_decoded_from_one_datagram_is_limited() -> None:
     many = loose_compound([PARTS[1]] * 255)
     packet = decode_packet(loose_compound([many, many, many]))
     assert len(packet.messages) == MESSAGES_MAX
@@ -177,7 +179,7 @@ BOMBS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("make", BOMBS.values(), ids=BOMBS)
-def test_bombs_cost_what_they_are_not_what_they_claim(make) -> None:
+def test_decoding_a_crafted_datagram_uses_bounded_memory_whatever_sizes_it_claims(make) -> None:
     data = make()
     assert len(data) <= DATAGRAM_BYTES_MAX
     # The bytes allowed, a table of LZW strings of theirs, and slack for Python's own objects.
@@ -191,28 +193,28 @@ def test_decompression_has_one_budget_for_the_whole_datagram() -> None:
     assert len(packet.rejected) == 2
 
 
-def test_an_unknown_compression() -> None:
+def test_an_unknown_compression_algorithm_is_refused() -> None:
     with pytest.raises(BadPacket, match="unknown compression"):
         decode_packet(compress(PARTS[0]).replace(b"Algo\x00", b"Algo\x01"))
 
 
-def test_more_than_a_datagram() -> None:
+def test_data_larger_than_the_datagram_limit_is_refused() -> None:
     with pytest.raises(BadPacket, match="datagram too large"):
         decode_packet(b"\x08" * (DATAGRAM_BYTES_MAX + 1))
 
 
 @pytest.mark.parametrize("data", [b"", b"\xf4", b"\xf4\x00", b"\x07\x00", b"\x0c", b"\x0c\0\0\0", b"\x0a\0\0\0\0"])
-def test_next_to_nothing(data: bytes) -> None:
+def test_an_empty_or_nearly_empty_datagram_is_refused(data: bytes) -> None:
     with pytest.raises(BadPacket):
         decode_packet(data)
 
 
 @pytest.mark.parametrize("parts", [[], [b"\x08"] * (PARTS_MAX + 1), [b"\x08", b""]])
-def test_what_old_agents_die_of_is_never_sent(parts: list[bytes]) -> None:
+def test_a_compound_packet_that_would_crash_old_serf_agents_is_never_built(parts: list[bytes]) -> None:
     with pytest.raises(AssertionError):
         compound(parts)
 
 
-def test_all_types_of_message_go_through() -> None:
+def test_user_and_error_messages_round_trip_in_a_packet() -> None:
     said: list[Message] = [User(payload=b""), messages.ErrorReply(error="no")]
     assert decode_packet(encode_packet([messages.encode(each) for each in said])).messages == tuple(said)

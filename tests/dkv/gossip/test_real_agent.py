@@ -208,7 +208,7 @@ def member(agent: Agent) -> Iterator[Member]:
         yield member
 
 
-def test_requests_over_tcp(agent: Agent) -> None:
+def test_a_real_serf_agent_answers_ping_and_push_pull_over_tcp(agent: Agent) -> None:
     assert agent.ask(Ping(sequence=77, node="agent")) == Ack(sequence=77)
     assert agent.ask(Ping(sequence=78, node="another")) is None
     exchange = agent.ask(PushPull(join=False, nodes=()))
@@ -220,7 +220,7 @@ def test_requests_over_tcp(agent: Agent) -> None:
     assert decode_state(exchange.user_state).status_ltimes == {"agent": 0}
 
 
-def test_a_refusal_is_told(agent: Agent) -> None:
+def test_a_real_serf_agent_answers_wrong_encryption_with_a_readable_error(agent: Agent) -> None:
     """A request in the wrong envelope is answered in the right one."""
     encrypted = agent.envelope.keyring is not None
     wrong = PLAIN if encrypted else Envelope(b"", Keyring(KEY))
@@ -228,7 +228,7 @@ def test_a_refusal_is_told(agent: Agent) -> None:
     assert answer == ErrorReply(error=NOT_ENCRYPTED if encrypted else NOT_DECRYPTABLE)
 
 
-def test_a_ping_over_udp(agent: Agent, member: Member) -> None:
+def test_a_real_serf_agent_acks_a_ping_over_udp(agent: Agent, member: Member) -> None:
     if agent.envelope.keyring:
         member.send(Ping(sequence=1), envelope=PLAIN)
     member.send(Ping(sequence=2, node="agent", source=member.address, source_node="codec"))
@@ -238,7 +238,7 @@ def test_a_ping_over_udp(agent: Agent, member: Member) -> None:
     assert ack.payload, "its coordinate, of which we make nothing"
 
 
-def test_the_life_of_a_member(agent: Agent, member: Member) -> None:
+def test_a_real_serf_agent_understands_a_members_join_query_response_and_leave(agent: Agent, member: Member) -> None:
     state = SerfState(ltime=1, event_ltime=1, query_ltime=1, status_ltimes={"codec": 0})
     answer = agent.ask(PushPull(join=True, nodes=(member.itself(),), user_state=encode_state(state)))
     assert isinstance(answer, PushPull)
@@ -302,7 +302,7 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize(("words", "shown"), COMMANDS.values(), ids=COMMANDS)
-def test_the_serf_command_against_us(words: tuple[str, ...], shown: list[str]) -> None:
+def test_the_real_serf_command_works_against_the_dkv_rpc_codec(words: tuple[str, ...], shown: list[str]) -> None:
     assert SERF is not None
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(DEADLINE_S)

@@ -89,12 +89,12 @@ def expected(vector: Vector) -> Request:
 
 
 @pytest.mark.parametrize("vector", REQUESTS, ids=by_name)
-def test_requests_of_the_serf_command(vector: Vector) -> None:
+def test_recorded_requests_of_the_serf_command_are_parsed(vector: Vector) -> None:
     assert RequestReader().feed(vector.data) == [expected(vector)]
 
 
 @pytest.mark.parametrize("step", [1, 7, 1000])
-def test_a_connection_of_all_requests_however_it_is_cut(step: int) -> None:
+def test_a_sequence_of_rpc_requests_is_parsed_however_it_is_split(step: int) -> None:
     data = b"".join(vector.data for vector in REQUESTS)
     reader = RequestReader()
     requests = [request for at in range(0, len(data), step) for request in reader.feed(data[at : at + step])]
@@ -145,14 +145,14 @@ def written(body: dict[str, Any]) -> bytes:
 
 
 @pytest.mark.parametrize("vector", RESPONSES, ids=by_name)
-def test_responses_as_the_agent_writes_them(vector: Vector) -> None:
+def test_rpc_responses_match_the_real_agents_bytes(vector: Vector) -> None:
     head, *body = vector.decoded
     data = rpc_responses.header(head["Seq"], head["Error"]) + b"".join(map(written, body))
     assert data.hex() == vector.data.hex()
 
 
 @pytest.mark.parametrize("vector", REQUESTS, ids=by_name)
-def test_requests_cut_and_flipped(vector: Vector) -> None:
+def test_truncated_or_corrupted_rpc_requests_never_crash_the_reader(vector: Vector) -> None:
     assert [request for size in range(len(vector.data)) for request in RequestReader().feed(vector.data[:size])] == []
     for bit in range(8 * len(vector.data)):
         data = bytearray(vector.data)
@@ -164,7 +164,7 @@ def test_requests_cut_and_flipped(vector: Vector) -> None:
         assert all(isinstance(request, Request) for request in requests)
 
 
-def test_a_request_that_never_ends() -> None:
+def test_an_rpc_request_that_exceeds_the_size_limit_is_refused() -> None:
     reader = RequestReader()
     assert reader.feed(b"\x81\xa7Command\xdb\xff\xff\xff\xff") == []
     with pytest.raises(BadPacket, match="the request exceeds"):

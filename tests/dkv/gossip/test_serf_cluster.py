@@ -38,7 +38,7 @@ def changes(cluster: Cluster, at: str, about: str) -> list[MemberChange]:
     return [event.change for event in cluster.seen(at, MemberEvent) if event.member.node == about]
 
 
-def test_they_find_each_other() -> None:
+def test_three_members_that_join_see_each_other_as_alive() -> None:
     cluster = three()
     for at in "abc":
         assert sorted(cluster.alive_at(at)) == ["a", "b", "c"]
@@ -48,7 +48,7 @@ def test_they_find_each_other() -> None:
     assert all(cluster.members["a"].serf.status_ltime(name) for name in "bc"), "their join intents were heard"
 
 
-def test_a_join_of_nobody() -> None:
+def test_a_join_with_unreachable_or_no_addresses_ends_with_zero_joined() -> None:
     cluster = Cluster("a")
     nowhere = Address("10.9.9.9", 1)
     number = cluster.members["a"].join([nowhere, nowhere], 0.0)
@@ -71,7 +71,7 @@ def test_leaving_is_seen_as_left_without_a_failure() -> None:
 
 
 @pytest.mark.slow
-def test_in_a_small_cluster_nobody_misses_that_one_leaves() -> None:
+def test_every_member_of_a_small_cluster_sees_a_leave_rather_than_a_failure() -> None:
     """With few members news is told so few times that chance alone leaves somebody out, who sees a failure then."""
     for seed in range(8):
         cluster = Cluster("a", "b", "c", "d", "e", seed=seed, profile=LOCAL)
@@ -85,7 +85,7 @@ def test_in_a_small_cluster_nobody_misses_that_one_leaves() -> None:
             assert changes == [MemberChange.JOIN, MemberChange.LEAVE], (seed, name)
 
 
-def test_an_exchange_out_of_turn_tells_what_gossip_missed() -> None:
+def test_extra_state_exchanges_spread_a_new_member_before_gossip_does() -> None:
     for seed in range(10):
         cluster = Cluster("a", "b", "c", seed=seed, profile=LOCAL)
         cluster.join_all()
@@ -98,7 +98,7 @@ def test_an_exchange_out_of_turn_tells_what_gossip_missed() -> None:
         assert all(len(cluster.alive_at(name)) == 4 for name in cluster.members), seed
 
 
-def test_alone_one_leaves_at_once() -> None:
+def test_a_lone_member_leaves_at_once_and_then_refuses_joins_and_tag_changes() -> None:
     cluster = Cluster("a")
     cluster.run(1)
     cluster.members["a"].serf.leave(cluster.now)
@@ -110,7 +110,7 @@ def test_alone_one_leaves_at_once() -> None:
         cluster.members["a"].serf.set_tags({})
 
 
-def test_a_failure_a_force_leave_and_a_prune() -> None:
+def test_a_failed_member_can_be_forced_to_leave_and_then_pruned() -> None:
     cluster = three()
     cluster.kill("c")
     cluster.run_until(lambda: all(cluster.statuses(at)["c"] is Status.FAILED for at in "ab"))
@@ -124,14 +124,14 @@ def test_a_failure_a_force_leave_and_a_prune() -> None:
     assert [changes(cluster, at, "c") for at in "ab"] == [expected] * 2
 
 
-def test_who_is_forced_to_leave_but_lives_stays() -> None:
+def test_a_live_member_that_is_forced_to_leave_stays_in_the_cluster() -> None:
     cluster = three()
     cluster.members["a"].serf.force_leave("c", cluster.now, prune=True)
     cluster.run(20)
     assert all(sorted(cluster.alive_at(at)) == ["a", "b", "c"] for at in "abc")
 
 
-def test_one_that_comes_back_is_alive_again() -> None:
+def test_a_failed_member_that_rejoins_is_alive_again() -> None:
     cluster = three()
     address = cluster.address("c")
     cluster.kill("c")
@@ -140,7 +140,7 @@ def test_one_that_comes_back_is_alive_again() -> None:
     cluster.run_until(lambda: all(sorted(cluster.alive_at(at)) == ["a", "b", "c"] for at in "abc"), limit_s=40)
 
 
-def test_a_failed_member_is_looked_for() -> None:
+def test_a_restarted_failed_member_is_reconnected_without_joining() -> None:
     """Both sides of a partition forget each other in SWIM; Serf's reconnects bring them together."""
     cluster = three()
     address = cluster.address("c")
@@ -151,7 +151,7 @@ def test_a_failed_member_is_looked_for() -> None:
     cluster.run_until(lambda: sorted(cluster.alive_at("c")) == ["a", "b", "c"], limit_s=600)
 
 
-def test_tags_change() -> None:
+def test_a_tag_change_reaches_other_members_and_oversized_tags_are_refused() -> None:
     cluster = three()
     cluster.members["b"].serf.set_tags({"role": "new"})
     cluster.run(3)
@@ -175,7 +175,7 @@ def test_user_events_reach_everybody_once() -> None:
 
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.slow
-def test_history(replay: bool) -> None:
+def test_a_joining_member_receives_past_user_events_only_with_replay(replay: bool) -> None:
     cluster = three()
     cluster.members["a"].serf.user_event("old", b"", coalesce=False)
     cluster.run(5)
@@ -187,7 +187,7 @@ def test_history(replay: bool) -> None:
     assert cluster.seen("d", UserEventReceived)[-1].name == "new"
 
 
-def test_a_query_its_acks_and_answers() -> None:
+def test_a_query_collects_acks_and_responses_from_all_members_and_then_finishes() -> None:
     cluster = three()
     asker = cluster.members["a"].serf
     key = asker.ask(Question(name="load", payload=b"?", wants_acks=True, relay_factor=1, timeout_s=10.0), cluster.now)
@@ -209,7 +209,7 @@ def test_a_query_its_acks_and_answers() -> None:
     assert cluster.seen("b", QueryAcked) == []
 
 
-def test_queries_for_some() -> None:
+def test_a_filtered_query_is_delivered_only_to_matching_members() -> None:
     cluster = three()
     for filters in ((NodeFilter(("b",)),), (TagFilter("id", "^b$"),)):
         cluster.members["a"].serf.ask(Question(name="load", filters=filters), cluster.now)
@@ -217,7 +217,7 @@ def test_queries_for_some() -> None:
     assert [len(cluster.seen(at, QueryReceived)) for at in "abc"] == [0, 2, 0]
 
 
-def test_internal_queries_show_nowhere() -> None:
+def test_internal_queries_are_acked_but_not_delivered_to_the_application() -> None:
     cluster = three()
     cluster.members["a"].serf.ask(Question(name=InternalQuery.PING, wants_acks=True), cluster.now)
     cluster.run(4)
@@ -225,7 +225,7 @@ def test_internal_queries_show_nowhere() -> None:
     assert not any(cluster.seen(at, QueryReceived) for at in "abc")
 
 
-def test_keys_rotate_under_way() -> None:
+def test_keys_rotate_in_a_running_cluster_without_losing_members() -> None:
     cluster = three(keyring=Keyring(KEY))
     steps = (InternalQuery.INSTALL_KEY, OTHER_KEY), (InternalQuery.USE_KEY, OTHER_KEY), (InternalQuery.REMOVE_KEY, KEY)
     for query, key in steps:
@@ -249,7 +249,7 @@ def claim_the_name(cluster: Cluster, name: str, at: str) -> None:
     cluster.members[at].receive_packet(data, Address("10.6.6.6", 1), cluster.now)
 
 
-def test_a_name_is_kept_by_a_majority() -> None:
+def test_a_member_keeps_its_name_in_a_conflict_if_the_majority_votes_for_it() -> None:
     cluster = three()
     for _ in range(5):
         claim_the_name(cluster, "a", "a")
@@ -260,7 +260,7 @@ def test_a_name_is_kept_by_a_majority() -> None:
     assert any("name conflict: b" in note.text for note in cluster.seen("a", Note))
 
 
-def test_alone_a_name_is_lost() -> None:
+def test_a_lone_member_loses_a_name_conflict() -> None:
     cluster = Cluster("a")
     claim_the_name(cluster, "a", "a")
     cluster.run(10)

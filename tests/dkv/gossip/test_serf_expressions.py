@@ -28,7 +28,7 @@ def grown(rng: random.Random, depth: int = 0) -> str:
     return f"(?i:{grown(rng, depth + 1)})"
 
 
-def test_as_pythons() -> None:
+def test_random_expressions_match_the_same_texts_as_pythons_re() -> None:
     rng = random.Random(1)
     found = 0
     for _ in range(3000):
@@ -65,7 +65,7 @@ def test_as_pythons() -> None:
         ("^.{120}$", "é" * 120, True),
     ],
 )
-def test_as_gos(pattern: str, text: str, found: bool) -> None:
+def test_expressions_follow_go_regexp_semantics(pattern: str, text: str, found: bool) -> None:
     assert Expression(pattern).found_in(text) is found
 
 
@@ -73,25 +73,25 @@ def test_as_gos(pattern: str, text: str, found: bool) -> None:
     "pattern",
     ["(", ")", "a**", "*a", "[b-a]", "[a", r"\q", r"\pL", r"(?=a)", "a{2,1}", "a{1001}", r"\x{110000}", "\\", "(?P<a"],
 )
-def test_refused(pattern: str) -> None:
+def test_an_invalid_expression_raises_bad_expression(pattern: str) -> None:
     with pytest.raises(BadExpression):
         Expression(pattern)
 
 
 @pytest.mark.parametrize("pattern", ["((a{10}){10}){10}", "((){1000}){1000}", "a{1000}", "a" * 2000])
-def test_too_large(pattern: str) -> None:
+def test_an_oversized_expression_raises_bad_expression(pattern: str) -> None:
     with pytest.raises(BadExpression):
         Expression(pattern)
 
 
 @pytest.mark.parametrize("pattern", ["(a*)*b", "(a|aa)+$", "(a|a?)+b", "(.*.*.*){5}x"])
-def test_what_python_never_ends(pattern: str) -> None:
+def test_patterns_with_catastrophic_backtracking_in_python_finish(pattern: str) -> None:
     expression = Expression(pattern)
     assert expression.states <= STATES_MAX
     assert expression.found_in("a" * 300) is pattern.endswith("$")
 
 
-def test_arbitrary_text_is_an_expression_or_refused() -> None:
+def test_random_text_either_compiles_or_raises_bad_expression() -> None:
     rng = random.Random(2)
     for _ in range(3000):
         pattern = "".join(rng.choice(r"ab01()[]{}|*+?.^$\-,:?<>PimsUxdw") for _ in range(rng.randrange(12)))
@@ -101,14 +101,16 @@ def test_arbitrary_text_is_an_expression_or_refused() -> None:
             continue
 
 
-def test_the_memory_limit_refuses_in_silence(capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_expression_over_the_memory_limit_is_refused_without_output_on_stderr(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     with pytest.raises(BadExpression, match="pattern too large"):
         Expression(".{1000}", states_max=10**6)
     assert capfd.readouterr().err == ""
 
 
 @pytest.mark.slow
-def test_the_library_is_imported_with_the_first_expression() -> None:
+def test_re2_is_imported_only_when_the_first_expression_is_compiled() -> None:
     script = (
         "import sys, dkv.gossip.agent.agent; from dkv.gossip.serf.expressions import Expression;"
         "print('re2' in sys.modules); Expression('a'); print('re2' in sys.modules)"

@@ -43,7 +43,7 @@ def about(key: bytes) -> bytes:
     return encode_key_request(KeyRequest(key))
 
 
-def test_names() -> None:
+def test_a_conflict_query_returns_the_named_member_and_ping_or_unknown_queries_nothing() -> None:
     assert ask(InternalQuery.CONFLICT, b"x") == InternalAnswer(encode_member(member()))
     assert ask(InternalQuery.CONFLICT, b"nobody") == InternalAnswer(encode_member(None))
     assert ask(InternalQuery.CONFLICT, b"us") == InternalAnswer()
@@ -64,14 +64,16 @@ def test_names() -> None:
         (InternalQuery.REMOVE_KEY, THREE, None, ""),
     ],
 )
-def test_keys(query: str, key: bytes, after: tuple[bytes, ...] | None, message: str) -> None:
+def test_key_queries_change_the_keyring_or_return_an_error_message(
+    query: str, key: bytes, after: tuple[bytes, ...] | None, message: str
+) -> None:
     answer = ask(query, about(key), Keyring(ONE, TWO))
     assert answer.payload is not None
     assert decode_key_response(answer.payload) == KeyResponse(result=not message, message=message)
     assert (answer.keyring.keys if answer.keyring else None) == after
 
 
-def test_keys_without_encryption_or_sense() -> None:
+def test_key_queries_fail_without_encryption_or_with_a_malformed_payload() -> None:
     for query in (InternalQuery.INSTALL_KEY, InternalQuery.USE_KEY, InternalQuery.REMOVE_KEY):
         refusal = KeyResponse(result=False, message="No keyring to modify (encryption not enabled)")
         assert ask(query, about(ONE)) == InternalAnswer(encode_key_response(refusal))
@@ -80,7 +82,7 @@ def test_keys_without_encryption_or_sense() -> None:
     assert ask(InternalQuery.LIST_KEYS) == InternalAnswer(encode_key_response(refusal))
 
 
-def test_lists_of_keys_fit_an_answer() -> None:
+def test_a_key_list_is_truncated_to_fit_into_a_query_response() -> None:
     keys = [bytes([number]) * 32 for number in range(KEYS_MAX)]
     for ring in (Keyring(*keys[:3]), Keyring(*keys)):
         payload = ask(InternalQuery.LIST_KEYS, b"", ring).payload
@@ -105,7 +107,9 @@ def test_lists_of_keys_fit_an_answer() -> None:
         ([HERE, HERE, None, None], True),
     ],
 )
-def test_votes_on_names(answers: list[Address | None], lost: bool) -> None:
+def test_a_name_conflict_vote_counts_valid_responses_and_decides_by_majority(
+    answers: list[Address | None], lost: bool
+) -> None:
     vote = Vote(QueryKey(1, 1), HERE)
     for address in answers:
         vote.count(encode_member(member("us", address) if address else None))
@@ -113,7 +117,7 @@ def test_votes_on_names(answers: list[Address | None], lost: bool) -> None:
     assert vote.close() == NameConflictSettled(lost, answers.count(HERE), len(answers))
 
 
-def test_the_tally_of_keys() -> None:
+def test_the_key_tally_counts_keys_and_errors_across_responses() -> None:
     tally = KeyTally(3, lists=True)
     assert tally.error() == "0/3 nodes reported success"
     tally.count("a", encode_key_response(KeyResponse(result=True, keys=("k1", "k2"))))
@@ -127,7 +131,7 @@ def test_the_tally_of_keys() -> None:
     assert KeyTally(0, lists=False).report().keys is None
 
 
-def test_going_step_by_step() -> None:
+def test_a_departure_passes_through_its_stages_in_order_and_on_time() -> None:
     for told in (True, False):
         departure, stages = Departure(), []
         assert departure.advance(0.0, intent_is_broadcast=True, death_is_broadcast=True) is None
@@ -153,7 +157,7 @@ def seen(change: MemberChange, name: str, address: Address = HERE) -> MemberEven
     return MemberEvent(change, member(name, address))
 
 
-def test_the_agents_own_file() -> None:
+def test_a_real_serf_agents_snapshot_file_is_replayed() -> None:
     text = named("snapshot-file").decoded["text"]
     before_the_leave = SnapshotFile.replay(text.partition("leave\n")[0])
     assert before_the_leave.clocks == Clocks(1, 1, 1)
@@ -164,7 +168,7 @@ def test_the_agents_own_file() -> None:
     assert list(SnapshotFile.replay(text, rejoin_after_leave=True).alive) == ["a", "b", "c", "py"]
 
 
-def test_the_agents_own_file_written_by_us() -> None:
+def test_the_written_snapshot_file_matches_a_real_serf_agents_file() -> None:
     snapshot = SnapshotFile()
     text = "".join(
         snapshot.member(seen(MemberChange.JOIN, name, Address("127.0.0.1", port)))
@@ -176,7 +180,7 @@ def test_the_agents_own_file_written_by_us() -> None:
     assert text == named("snapshot-file").decoded["text"]
 
 
-def test_only_news_is_written() -> None:
+def test_only_changes_are_appended_to_the_snapshot_file() -> None:
     snapshot = SnapshotFile()
     assert snapshot.member(seen(MemberChange.JOIN, "a b")) == "alive: a b 10.0.0.1:7946\n"
     assert snapshot.member(seen(MemberChange.UPDATE, "a b")) == ""
@@ -190,13 +194,13 @@ def test_only_news_is_written() -> None:
     assert snapshot.member(seen(MemberChange.JOIN, "v6", Address("::1", 1))) == "alive: v6 [::1]:1\n"
 
 
-def test_what_cannot_be_understood_is_skipped() -> None:
+def test_malformed_snapshot_lines_are_skipped() -> None:
     text = "# old\ncoordinate: {}\nalive: x\nalive: y nowhere\nalive: z 1.2.3.4:99999\nclock: -1\nclock: 9e9\nclo"
     snapshot = SnapshotFile.replay(text + "ck\nclock: 99999999999999999999999\nalive: a [::1]:7\n\x00\nclock: 4")
     assert (snapshot.alive, snapshot.clocks) == ({"a": Address("::1", 7)}, Clocks(4))
 
 
-def test_compaction() -> None:
+def test_snapshot_compaction_is_due_above_a_size_that_grows_with_the_member_count() -> None:
     snapshot = SnapshotFile()
     assert not snapshot.is_due_for_compaction(COMPACTION_BYTES_MIN)
     assert snapshot.is_due_for_compaction(COMPACTION_BYTES_MIN + 1)
@@ -215,7 +219,9 @@ CHANGES = st.one_of(
 
 @settings(derandomize=True, deadline=None)
 @given(st.lists(CHANGES, max_size=30), st.booleans())
-def test_a_file_replayed_is_what_was_written(changes: list[MemberEvent | Clocks | None], rejoin: bool) -> None:
+def test_replaying_a_snapshot_file_restores_the_written_members_and_clocks(
+    changes: list[MemberEvent | Clocks | None], rejoin: bool
+) -> None:
     snapshot, text = SnapshotFile(rejoin_after_leave=rejoin), ""
     for change in changes:
         if change is None:

@@ -55,11 +55,11 @@ def ring_at(time: int) -> EventRing:
 
 
 @pytest.mark.parametrize(("ltime", "taken"), [(1488, False), (1489, True), (2000, True), (3000, True)])
-def test_the_window_of_events_as_the_agents(ltime: int, taken: bool) -> None:
+def test_the_event_ring_accepts_the_same_lamport_time_window_as_serf(ltime: int, taken: bool) -> None:
     assert ring_at(2001).take(event(ltime)) is taken
 
 
-def test_events_once() -> None:
+def test_a_duplicate_user_event_is_dropped() -> None:
     ring = ring_at(1)
     assert ring.take(event(4))
     assert not ring.take(event(4))
@@ -69,7 +69,7 @@ def test_events_once() -> None:
     assert [(past.ltime, len(past.events)) for past in ring.told()] == [(4, 3), (5, 1)]
 
 
-def test_events_of_before() -> None:
+def test_events_older_than_the_skip_time_are_dropped() -> None:
     ring = ring_at(1)
     ring.skip_before(10)
     ring.skip_before(5)
@@ -96,7 +96,7 @@ def test_events_are_delivered_once_and_their_ring_stays_small(ltimes: list[int])
     assert all(past.ltime >= clock - SLOTS - 1 for past in ring.told())
 
 
-def test_sizes_of_our_events() -> None:
+def test_an_outgoing_user_event_is_size_checked_before_and_after_encoding() -> None:
     check_size(event(1, "x", bytes(400)))
     with pytest.raises(TooLarge, match="configured limit of 512 bytes before encoding"):
         check_size(event(1, "x", bytes(512)))
@@ -104,7 +104,7 @@ def test_sizes_of_our_events() -> None:
         check_size(event(1, "x", bytes(500)))
 
 
-def test_queries_once() -> None:
+def test_the_query_ring_drops_duplicate_excess_and_outdated_queries() -> None:
     ring = QueryRing(clock := LamportClock())
     assert ring.take(QueryKey(7, 1))
     assert not ring.take(QueryKey(7, 1))
@@ -136,7 +136,7 @@ def test_queries_once() -> None:
         ([TagFilter("role", "(x?){20}")] * 30, False),
     ],
 )
-def test_filters(filters: list[Filter], passes: bool) -> None:
+def test_query_filters_match_by_node_name_and_tags(filters: list[Filter], passes: bool) -> None:
     assert is_for(filters, "a", {"role": "web"}) is passes
 
 
@@ -144,7 +144,7 @@ def pending(number: int = 1, deadline: float = 10.0) -> Pending:
     return Pending(key=QueryKey(1, number), address=HERE, source_node="b", relay_factor=0, deadline=deadline)
 
 
-def test_one_answer_in_time() -> None:
+def test_a_query_accepts_one_response_within_its_size_limit_and_deadline() -> None:
     waiting = PendingQueries()
     waiting.add(pending())
     with pytest.raises(ResponseRefused, match="response exceeds limit of 1024 bytes"):
@@ -157,7 +157,7 @@ def test_one_answer_in_time() -> None:
         waiting.settle(QueryKey(1, 1), "a", b"x", 1.0)
 
 
-def test_unanswered_queries_go() -> None:
+def test_pending_queries_are_limited_in_number_and_expire() -> None:
     waiting = PendingQueries()
     for number in range(PENDING_MAX + 5):
         waiting.add(pending(number, deadline=float(number)))
@@ -169,11 +169,11 @@ def test_unanswered_queries_go() -> None:
 @pytest.mark.parametrize(
     ("profile", "members", "timeout_s"), [(LAN, 3, 3.2), (LAN, 9, 3.2), (LAN, 10, 6.4), (LOCAL, 9, 1.6)]
 )
-def test_default_timeouts(profile, members: int, timeout_s: float) -> None:
+def test_the_default_query_timeout_depends_on_profile_and_member_count(profile, members: int, timeout_s: float) -> None:
     assert default_timeout_s(profile, members) == pytest.approx(timeout_s)
 
 
-def test_the_question_as_it_travels() -> None:
+def test_a_question_becomes_a_query_message_and_an_oversized_one_is_refused() -> None:
     question = Question(name="load", payload=b"pp", wants_acks=True, filters=(NodeFilter(("a",)),), relay_factor=2)
     query = query_of(question, QueryKey(3, 4), HERE, "us", 1.5)
     assert (query.flags, query.timeout_ns, query.source_node) == (QueryFlag.ACK, 1_500_000_000, "us")
@@ -182,7 +182,7 @@ def test_the_question_as_it_travels() -> None:
         query_of(Question(name="x", payload=bytes(1024)), QueryKey(3, 4), HERE, "us", 1.0)
 
 
-def test_collecting_answers() -> None:
+def test_an_open_query_collects_its_own_responses_until_its_deadline() -> None:
     asked, key = OpenQueries(), QueryKey(3, 4)
     asked.open(key, 5.0)
 
@@ -203,7 +203,7 @@ def test_collecting_answers() -> None:
     assert asked.next_deadline() is None
 
 
-def test_too_many_questions() -> None:
+def test_opening_more_queries_than_the_limit_raises_too_many_queries() -> None:
     asked = OpenQueries()
     for number in range(OPEN_MAX):
         asked.open(QueryKey(1, number), 5.0)

@@ -74,7 +74,9 @@ ALIVE, LEAVING, LEFT, FAILED = Status.ALIVE, Status.LEAVING, Status.LEFT, Status
         (ALIVE, leave(0), Verdict.IGNORE, ALIVE, []),
     ],
 )
-def test_intents(before: Status, intent: Intent, verdict: Verdict, after: Status | None, changes: list[str]) -> None:
+def test_join_and_leave_intents_change_a_members_status_by_the_rule_table(
+    before: Status, intent: Intent, verdict: Verdict, after: Status | None, changes: list[str]
+) -> None:
     members = with_x(before)
     said, happened = members.hear(intent, 1.0)
     assert (said, [event.change for event in happened]) == (verdict, changes)
@@ -93,7 +95,9 @@ def test_intents(before: Status, intent: Intent, verdict: Verdict, after: Status
         (FAILED, FAILED, []),
     ],
 )
-def test_swim_says_gone(before: Status, after: Status, changes: list[MemberChange]) -> None:
+def test_a_swim_departure_updates_the_members_status_and_ignores_unknown_names(
+    before: Status, after: Status, changes: list[MemberChange]
+) -> None:
     members = with_x(before)
     assert [event.change for event in members.gone("x", 9.0)] == changes
     assert members.get("x").status is after  # type: ignore[union-attr]
@@ -101,14 +105,14 @@ def test_swim_says_gone(before: Status, after: Status, changes: list[MemberChang
 
 
 @pytest.mark.parametrize("before", [ALIVE, LEAVING, LEFT, FAILED])
-def test_swim_says_joined(before: Status) -> None:
+def test_a_swim_join_makes_a_member_alive_and_keeps_its_lamport_time(before: Status) -> None:
     members = with_x(before)
     (event,) = members.joined(told("x"))
     assert (event.change, event.member.status) == (MemberChange.JOIN, ALIVE)
     assert members.get("x").status_ltime == 5  # type: ignore[union-attr]
 
 
-def test_leave_intents_about_us() -> None:
+def test_a_newer_leave_intent_about_this_node_is_refuted_unless_it_is_leaving() -> None:
     members = Roster("us", PRUNE_DELAY_S)
     members.joined(told("us"))
     assert members.hear(leave(3, "us"), 0.0) == (Verdict.REFUTE, [])
@@ -121,7 +125,9 @@ def test_leave_intents_about_us() -> None:
     ("intents", "status", "ltime"),
     [([leave(4)], LEAVING, 4), ([join(4)], ALIVE, 4), ([leave(4), join(5)], ALIVE, 5), ([join(5), leave(4)], ALIVE, 5)],
 )
-def test_intents_before_the_member(intents: list[Intent], status: Status, ltime: int) -> None:
+def test_intents_received_before_a_member_joins_are_applied_when_it_joins(
+    intents: list[Intent], status: Status, ltime: int
+) -> None:
     members = Roster("us", PRUNE_DELAY_S)
     for intent in intents:
         members.hear(intent, 0.0)
@@ -131,7 +137,7 @@ def test_intents_before_the_member(intents: list[Intent], status: Status, ltime:
     assert (entry.status, entry.status_ltime) == (status, ltime)
 
 
-def test_a_leaving_member_is_pruned_after_its_farewell_unless_it_stays() -> None:
+def test_a_leaving_member_is_pruned_after_the_delay_unless_it_rejoins() -> None:
     for stays in (False, True):
         members = with_x(ALIVE)
         assert members.hear(leave(6, prune=True), 1.0) == (Verdict.BEGIN_LEAVING, [])
@@ -142,7 +148,7 @@ def test_a_leaving_member_is_pruned_after_its_farewell_unless_it_stays() -> None
         assert members.next_prune() is None
 
 
-def test_reap() -> None:
+def test_failed_and_left_members_are_reaped_after_their_timeouts() -> None:
     limits = {"failed_s": 100.0, "left_s": 10.0}
     for status, limit in ((FAILED, 100.0), (LEFT, 10.0)):
         members = with_x(status)
@@ -151,7 +157,7 @@ def test_reap() -> None:
     assert with_x(ALIVE).reap(1e9, **limits) == []
 
 
-def test_those_gone_longest_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_roster_evicts_the_member_that_has_been_gone_longest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(roster, "MEMBERS_MAX", 3)
     members = Roster("us", PRUNE_DELAY_S)
     for name in ("us", "old", "young"):
@@ -164,7 +170,7 @@ def test_those_gone_longest_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
-def test_tags_and_versions() -> None:
+def test_member_tags_are_decoded_and_malformed_tags_become_empty() -> None:
     members = Roster("us", PRUNE_DELAY_S)
     members.joined(told("x", encode_tags({"a": "b"})))
     assert members.get("x").member.tags == {"a": "b"}  # type: ignore[union-attr]
@@ -205,7 +211,7 @@ def test_the_order_of_intents_does_not_matter(intents: list[Intent], before: Sta
 
 @settings(derandomize=True, deadline=None)
 @given(st.lists(st.integers(0, LTIME_MAX - 1)))
-def test_the_clock_is_later_than_all_that_was_heard(heard: list[int]) -> None:
+def test_the_lamport_clock_stays_ahead_of_every_witnessed_time(heard: list[int]) -> None:
     clock = LamportClock()
     for ltime in heard:
         before = clock.time
@@ -216,7 +222,7 @@ def test_the_clock_is_later_than_all_that_was_heard(heard: list[int]) -> None:
     assert not is_plausible(LTIME_MAX)
 
 
-def test_only_the_last_members_that_left_are_kept_for_long() -> None:
+def test_left_members_beyond_the_most_recent_ones_are_reaped_early() -> None:
     members = Roster("us", PRUNE_DELAY_S)
     for number in range(roster.LEFT_KEPT + 3):
         members.joined(told(f"n{number}"))

@@ -79,7 +79,7 @@ def plain(fields: Any) -> Iterator[tuple[str, Any]]:
             yield name.decode(), readers[name.decode()](fields[name.decode()])
 
 
-def test_the_commands_own_bytes() -> None:
+def test_recorded_serf_command_requests_get_the_recorded_responses() -> None:
     """Each vector's request, and the vector's answer where the cluster does not show in it."""
     cluster = three()
     connection = Connection(cluster, shaken=False)
@@ -100,7 +100,7 @@ def test_the_commands_own_bytes() -> None:
 
 
 @pytest.mark.parametrize("step", [1, 5])
-def test_a_connection_however_it_is_cut(step: int) -> None:
+def test_an_rpc_session_answers_all_requests_however_the_input_is_split(step: int) -> None:
     connection = Connection(Cluster("a"), shaken=False)
     data = HANDSHAKE + request("members", 2) + request("stop", 3, Stop=integer(1))
     out = b"".join(connection.ask(data[at : at + step]) for at in range(0, len(data), step))
@@ -115,13 +115,13 @@ def test_a_connection_however_it_is_cut(step: int) -> None:
         (request("frobnicate"), "Handshake required", True),
     ],
 )
-def test_before_the_handshake(data: bytes, error: str, closed: bool) -> None:
+def test_a_request_before_a_successful_handshake_gets_an_error(data: bytes, error: str, closed: bool) -> None:
     connection = Connection(Cluster("a"), shaken=False)
     assert [each["Error"] for each in connection.objects(data)] == [error]
     assert connection.session.closed is closed
 
 
-def test_a_token() -> None:
+def test_an_rpc_session_with_a_token_requires_authentication() -> None:
     connection = Connection(Cluster("a"), token="tok3n")
     assert connection.objects(request("members", 2)) == [{"Error": "Authentication required", "Seq": 2}]
     wrong = named("rpc-auth-request").data.replace(b"tok3n", b"wrong")
@@ -130,7 +130,7 @@ def test_a_token() -> None:
     assert len(connection.objects(request("members", 2))) == 2
 
 
-def test_what_ends_a_connection() -> None:
+def test_an_unknown_command_malformed_data_or_bad_expression_closes_the_connection() -> None:
     unknown = Connection(Cluster("a"))
     assert (
         unknown.ask(named("rpc-frobnicate-request").data)
@@ -153,14 +153,16 @@ def test_what_ends_a_connection() -> None:
         ({}, "failed", "", []),
     ],
 )
-def test_selecting_members(tags: dict[str, str], status: str, name: str, found: list[str]) -> None:
+def test_members_filtered_selects_by_tags_status_and_name(
+    tags: dict[str, str], status: str, name: str, found: list[str]
+) -> None:
     packed = mapping((text(tag), text(value)) for tag, value in tags.items())
     connection = Connection(three())
     _, body = connection.objects(request("members-filtered", Tags=packed, Status=text(status), Name=text(name)))
     assert body["Members"] == found
 
 
-def test_a_join() -> None:
+def test_an_rpc_join_reports_the_number_joined_and_fails_after_a_leave() -> None:
     cluster = Cluster("a", "b")
     connection, b = Connection(cluster), cluster.address("b")
     for addresses, failures, joined in (((b,), {}, 1), ((Address("10.9.9.9", 1),), {"nowhere": "unknown host"}, 0)):
@@ -178,7 +180,7 @@ def test_a_join() -> None:
     assert ("after Leave" in head["Error"], body) == (True, {"Num": 0})
 
 
-def test_leaving() -> None:
+def test_an_rpc_leave_is_answered_only_after_the_member_has_departed() -> None:
     cluster = three()
     connection = Connection(cluster)
     assert connection.ask(named("rpc-leave-request").data) == b""
@@ -186,7 +188,7 @@ def test_leaving() -> None:
     assert connection.ask(b"") == named("rpc-leave-response").data
 
 
-def test_own_tags_are_not_to_be_changed() -> None:
+def test_the_nodes_reserved_tags_cannot_be_changed_over_rpc() -> None:
     cluster = three()
     connection = Connection(cluster, own_tags=frozenset({"id"}))
     for change in ({"id": "z"}, {}):
@@ -201,14 +203,14 @@ def test_own_tags_are_not_to_be_changed() -> None:
     assert tags == {"id": "a", "x": "y"}
 
 
-def test_events_and_their_limits() -> None:
+def test_an_oversized_user_event_gets_the_same_error_as_from_serf() -> None:
     cluster = three()
     connection = Connection(cluster)
     large = request("event", 10, Name=text("x"), Payload=binary(bytes(600)), Coalesce=boolean(False))
     assert connection.ask(large) == named("rpc-event-response-error-user-event-exceeds-confi").data
 
 
-def test_streams() -> None:
+def test_an_rpc_stream_delivers_matching_events_until_it_is_stopped() -> None:
     cluster = three()
     connection = Connection(cluster)
     assert connection.objects(request("stream", 3, Type=text("user:deploy, member-update")))[0]["Error"] == ""
@@ -245,7 +247,7 @@ def ask_load(**changes: bytes) -> bytes:
     return request("query", 2, **{**body, **changes})
 
 
-def test_a_query_is_asked_answered_and_done() -> None:
+def test_an_rpc_query_streams_ack_response_and_done_records() -> None:
     cluster = three()
     asker, answerer = Connection(cluster, "a"), Connection(cluster, "b")
     answerer.ask(request("stream", 3, Type=text("query:load")))
@@ -266,7 +268,7 @@ def test_a_query_is_asked_answered_and_done() -> None:
     ]
 
 
-def test_queries_that_are_refused() -> None:
+def test_rpc_queries_with_the_internal_prefix_or_an_oversized_payload_are_refused() -> None:
     connection = Connection(three())
     prefixed = connection.objects(ask_load(Name=text("_serf_conflict")))
     assert prefixed == [{"Error": "Queries cannot contain the '_serf_' prefix", "Seq": 2}]
@@ -274,7 +276,7 @@ def test_queries_that_are_refused() -> None:
     assert connection.objects(ask_load(Payload=binary(bytes(2000))))[0]["Error"] == "query exceeds limit of 1024 bytes"
 
 
-def test_reachability() -> None:
+def test_a_reachability_ping_over_rpc_is_acked_by_every_member() -> None:
     connection = Connection(three())
     ping = ask_load(Name=text("_serf_ping"), Payload=binary(b""))
     records = [record for record in connection.objects(ping, run_s=5) if "Type" in record]
@@ -286,7 +288,7 @@ def test_reachability() -> None:
     ]
 
 
-def test_keys() -> None:
+def test_rpc_key_commands_reach_all_members_and_refuse_an_invalid_key() -> None:
     cluster = three(keyring=Keyring(KEY))
     connection = Connection(cluster)
     head, body = connection.objects(request("list-keys"), run_s=4)
@@ -301,14 +303,14 @@ def test_keys() -> None:
     assert ("base64" in head["Error"], body["NumResp"]) == (True, 0)
 
 
-def test_keys_where_somebody_does_not_answer() -> None:
+def test_list_keys_reports_an_error_and_counts_responses_when_a_member_is_down() -> None:
     cluster = three()
     cluster.kill("c")
     head, body = Connection(cluster).objects(request("list-keys"), run_s=4)
     assert (head["Error"], body["NumNodes"], body["NumResp"]) == ("2/3 nodes reported failure", 3, 2)
 
 
-def test_the_monitor() -> None:
+def test_the_rpc_monitor_streams_log_lines_by_level_until_it_is_stopped() -> None:
     connection = Connection(Cluster("a"))
     for number in range(LINES_MAX + 5):
         connection.log.append(LogLine("DEBUG" if number % 2 else "WARN", f"{number}"))
@@ -324,12 +326,14 @@ def test_the_monitor() -> None:
     assert connection.ask(b"") == b""
 
 
-def test_coordinates_are_refused_with_the_body_that_the_command_waits_for() -> None:
+def test_get_coordinate_gets_an_error_followed_by_the_body_that_the_client_expects() -> None:
     head, _ = Connection(Cluster("a")).objects(named("rpc-get-coordinate-request").data)
     assert head == {"Error": rpc.NO_COORDINATES, "Seq": 2}
 
 
-def test_a_client_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_rpc_client_that_does_not_read_has_bounded_output_and_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(rpc, "RECORDS_BYTES_MAX", 1000)
     monkeypatch.setattr(rpc, "OUTPUT_BYTES_MAX", 5000)
     connection = Connection(Cluster("a"))
@@ -343,7 +347,7 @@ def test_a_client_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(connection.session.data_to_send()) < 6000
 
 
-def test_other_connections_queries_are_not_theirs() -> None:
+def test_query_results_go_only_to_the_connection_that_sent_the_query() -> None:
     cluster = three()
     mine, other = Connection(cluster), Connection(cluster)
     mine.ask(ask_load(), run_s=6)

@@ -61,7 +61,7 @@ def gossip(kernel: Kernel) -> list[bytes]:
     return list(told)
 
 
-def test_news_is_gossiped_on_as_it_came_and_only_once() -> None:
+def test_a_new_message_is_rebroadcast_unchanged_and_only_once() -> None:
     kernel = alone()
     news = [
         JoinIntent(ltime=3, node="x"),
@@ -77,14 +77,14 @@ def test_news_is_gossiped_on_as_it_came_and_only_once() -> None:
         assert gossip(kernel) == []
 
 
-def test_a_query_not_to_be_gossiped_and_one_too_old() -> None:
+def test_a_query_with_the_no_broadcast_flag_is_delivered_but_not_rebroadcast() -> None:
     kernel = alone()
     quiet = Query(ltime=6, id=1, address=Address("10.0.0.9", 1), source_node="x", name="q", flags=2, timeout_ns=1)
     assert any(isinstance(event, QueryReceived) for event in hear(kernel, quiet))
     assert gossip(kernel) == []
 
 
-def test_leave_intents_about_us_are_refuted() -> None:
+def test_a_leave_intent_about_this_node_is_refuted_once() -> None:
     kernel = alone()
     hear(kernel, LeaveIntent(ltime=7, node="a"))
     (refutation,) = map(decode, gossip(kernel))
@@ -93,7 +93,7 @@ def test_leave_intents_about_us_are_refuted() -> None:
     assert gossip(kernel) == []
 
 
-def test_impossible_times_and_nonsense() -> None:
+def test_implausible_lamport_times_and_malformed_messages_are_ignored() -> None:
     kernel = alone()
     before = kernel.serf.clocks()
     for message in (
@@ -111,7 +111,7 @@ def test_impossible_times_and_nonsense() -> None:
     assert gossip(kernel) == []
 
 
-def test_a_joiner_is_not_made_deaf() -> None:
+def test_an_implausible_event_time_in_a_join_reply_does_not_suppress_later_events() -> None:
     """By an impossible time of events, in the answer to its join."""
     kernel = alone()
     kernel.serf.begin_join(replay=False)
@@ -120,7 +120,7 @@ def test_a_joiner_is_not_made_deaf() -> None:
     assert any(isinstance(each, UserEventReceived) for each in hear(kernel, UserEvent(ltime=5, name="e")))
 
 
-def test_a_vote_waits_where_too_many_queries_are_open() -> None:
+def test_a_name_conflict_vote_is_postponed_while_too_many_queries_are_open() -> None:
     kernel = alone()
     for _ in range(OPEN_MAX):
         kernel.serf.ask(Question(name="load"), 1.0)
@@ -140,7 +140,7 @@ def test_a_vote_waits_where_too_many_queries_are_open() -> None:
     ]
 
 
-def test_relays_carry_answers_only() -> None:
+def test_only_query_responses_are_relayed() -> None:
     kernel, there = alone(), Address("10.0.0.9", 9)
     answer, event = encode(QueryResponse(ltime=1, id=1, from_node="x")), encode(UserEvent(ltime=1, name="e"))
     for message, sent in ((answer, [there]), (event, [])):
@@ -148,7 +148,7 @@ def test_relays_carry_answers_only() -> None:
         assert [address for _, address in kernel.packets_to_send(1.0) if address == there] == sent
 
 
-def test_what_is_said_of_the_clocks_is_one_less() -> None:
+def test_reported_clocks_are_one_less_than_the_lamport_times_in_the_exchanged_state() -> None:
     kernel = alone()
     state = SerfState(ltime=10, event_ltime=20, query_ltime=30, status_ltimes={})
     kernel.serf.receive(StateReceived(encode_state(state), False), 1.0)
@@ -177,7 +177,7 @@ def swim_members(kernel: Kernel):
     return [described(node) for node in kernel.swim.members]
 
 
-def test_a_leave_that_came_before_the_failure_counts() -> None:
+def test_a_failed_member_becomes_left_if_a_peers_state_confirms_its_leave_intent() -> None:
     """``b``'s intent was heard, then a refutation lost; others have it as left by that very intent."""
     kernel = alone()
     told = events.Member(name="b", address=Address("10.0.0.9", 1), meta=b"", incarnation=1, versions=None)
@@ -189,14 +189,14 @@ def test_a_leave_that_came_before_the_failure_counts() -> None:
     assert {member.node: member.status for member in kernel.serf.members()}["b"] is Status.LEFT
 
 
-def test_what_fits_no_packet_is_delivered_but_not_gossiped() -> None:
+def test_an_event_too_large_for_a_packet_is_delivered_but_not_gossiped() -> None:
     kernel = alone()
     assert any(isinstance(each, UserEventReceived) for each in hear(kernel, UserEvent(ltime=5, name="e" * 1400)))
     assert kernel.serf.stats()["event_queue"] == 0
     assert decode_state(kernel.serf.local_state(False)).events != ()
 
 
-def test_left_members_times_do_not_grow_with_exchanges() -> None:
+def test_a_left_members_lamport_time_does_not_grow_with_state_exchanges() -> None:
     cluster = three()
     cluster.members["c"].serf.leave(cluster.now)
     cluster.run(10)
@@ -207,7 +207,7 @@ def test_left_members_times_do_not_grow_with_exchanges() -> None:
     assert cluster.members["a"].serf.status_ltime("c") == before
 
 
-def test_a_restart_goes_on_where_it_was() -> None:
+def test_a_restarted_member_keeps_its_clocks_and_does_not_redeliver_old_events() -> None:
     cluster = three()
     cluster.members["a"].serf.user_event("old", b"", coalesce=False)
     cluster.run(5)
@@ -220,7 +220,7 @@ def test_a_restart_goes_on_where_it_was() -> None:
     assert again.clocks() == clocks
 
 
-def test_the_state_never_grows_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_local_state_stays_within_its_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dkv.gossip.serf.serf.USER_STATE_BYTES_MAX", 100)
     kernel = alone()
     hear(kernel, UserEvent(ltime=5, name="e", payload=bytes(200)))
@@ -259,7 +259,7 @@ MESSAGES = st.one_of(
 
 @settings(derandomize=True, deadline=None, max_examples=100)
 @given(st.lists(MESSAGES, max_size=12))
-def test_whatever_strangers_say(messages: list[SerfMessage]) -> None:
+def test_random_messages_leave_the_member_alive_with_a_valid_state(messages: list[SerfMessage]) -> None:
     """No exception, no clock that goes back, a state that others understand, and we ourselves stay."""
     kernel, now = alone(), 1.0
     for message in messages:
@@ -277,14 +277,14 @@ def test_whatever_strangers_say(messages: list[SerfMessage]) -> None:
         assert all(decode(payload) for payload in gossip(kernel))
 
 
-def test_answers_to_nothing_are_ignored() -> None:
+def test_responses_to_unknown_queries_are_ignored_or_refused() -> None:
     kernel = alone()
     assert hear(kernel, QueryResponse(ltime=1, id=1, from_node="x", payload=b"")) == []
     with pytest.raises(ResponseRefused):
         kernel.serf.respond(QueryKey(1, 1), b"", 1.0)
 
 
-def test_clocks_at_their_end_stop_nobody() -> None:
+def test_a_member_keeps_working_when_its_lamport_clocks_reach_the_maximum() -> None:
     kernel, last = alone(), LTIME_MAX - 1
     state = SerfState(ltime=last, event_ltime=last, query_ltime=last, status_ltimes={"a": last}, left_members=("a",))
     kernel.serf.receive(StateReceived(encode_state(state), False), 1.0)

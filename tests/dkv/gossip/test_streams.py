@@ -52,7 +52,9 @@ MESSAGES: dict[str, StreamMessage] = {
 @pytest.mark.parametrize("envelope", ENVELOPES.values(), ids=ENVELOPES)
 @pytest.mark.parametrize("compressed", [False, True])
 @pytest.mark.parametrize("dialling", [False, True])
-def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: bool, dialling: bool) -> None:
+def test_stream_messages_round_trip_and_truncated_ones_are_refused(
+    message: StreamMessage, envelope: Envelope, compressed: bool, dialling: bool
+) -> None:
     data = peer_stream(message, envelope, dialling=dialling, nonce=NONCE, compressed=compressed)
     assert decode_stream(data + b"more", envelope, dialling=not dialling) == message
     for size in range(0, len(data), 1 + len(data) // 50):
@@ -62,7 +64,9 @@ def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: 
 
 @settings(derandomize=True, max_examples=scaled(100))
 @given(st.sampled_from(sorted(MESSAGES)), st.sampled_from(sorted(ENVELOPES)), st.booleans(), st.data())
-def test_however_it_is_cut(name: str, envelope_name: str, compressed: bool, data: st.DataObject) -> None:
+def test_a_stream_message_is_returned_at_its_last_byte_however_it_is_split(
+    name: str, envelope_name: str, compressed: bool, data: st.DataObject
+) -> None:
     message, envelope = MESSAGES[name], ENVELOPES[envelope_name]
     stream = peer_stream(message, envelope, dialling=True, nonce=NONCE, compressed=compressed)
     reader = StreamReader(envelope, dialling=False)
@@ -93,13 +97,15 @@ STRANGERS = {
 
 
 @pytest.mark.parametrize(("sender", "receiver", "reason"), STRANGERS.values(), ids=STRANGERS)
-def test_strangers(sender: str, receiver: str, reason: str) -> None:
+def test_a_stream_with_a_mismatched_label_or_encryption_is_refused_with_a_reason(
+    sender: str, receiver: str, reason: str
+) -> None:
     data = encode_stream(MESSAGES["push/pull"], ENVELOPES[sender], dialling=True, nonce=NONCE)
     with pytest.raises(BadPacket, match=reason):
         decode_stream(data, ENVELOPES[receiver], dialling=False)
 
 
-def test_another_key_or_label_does_not_open() -> None:
+def test_a_stream_does_not_decrypt_with_a_different_key_or_label() -> None:
     data = encode_stream(MESSAGES["ping"], ENVELOPES["both"], dialling=True, nonce=NONCE)
     for envelope in (Envelope(b"dc1", Keyring(b"o" * 16)), Envelope(b"dc2", Keyring(KEY))):
         with pytest.raises(BadPacket):
@@ -108,7 +114,7 @@ def test_another_key_or_label_does_not_open() -> None:
         decode_stream(data.replace(b"dc1", b"dc2"), Envelope(b"dc2", Keyring(KEY)), dialling=False)
 
 
-def test_a_rotated_key_still_opens() -> None:
+def test_a_stream_encrypted_with_the_previous_key_still_decrypts() -> None:
     data = encode_stream(MESSAGES["ping"], ENVELOPES["encrypted"], dialling=True, nonce=NONCE)
     assert decode_stream(data, Envelope(b"", Keyring(b"o" * 32, KEY)), dialling=False) == MESSAGES["ping"]
 
@@ -137,7 +143,7 @@ LIES = {
 
 
 @pytest.mark.parametrize("data", LIES.values(), ids=LIES)
-def test_lies_are_refused_before_anything_follows(data: bytes) -> None:
+def test_an_invalid_stream_header_is_refused_before_more_data_arrives(data: bytes) -> None:
     with pytest.raises(BadPacket):
         StreamReader(dialling=False).feed(data)
 
@@ -147,7 +153,7 @@ def test_a_frame_that_is_too_large_is_refused_at_its_length() -> None:
         StreamReader(ENVELOPES["encrypted"], dialling=False).feed(b"\x0a\x7f\xff\xff\xff")
 
 
-def test_a_compression_inside_a_compression() -> None:
+def test_nested_compression_in_a_stream_is_refused() -> None:
     inner = peer_stream(MESSAGES["ping"], dialling=False, compressed=True)
     values = {"Algo": msgpack.integer(0), "Buf": msgpack.raw(lzw_compress(inner))}
     with pytest.raises(BadPacket, match="type 9"):
@@ -175,7 +181,7 @@ def feed_all(reader: StreamReader, data: bytes) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("make", ENDLESS.values(), ids=ENDLESS)
-def test_endless_messages_end_at_the_limit(make) -> None:
+def test_an_endless_stream_message_is_refused_with_bounded_memory(make) -> None:
     data = make()
     reader = StreamReader(dialling=False)
     tracemalloc.start()
@@ -187,7 +193,7 @@ def test_endless_messages_end_at_the_limit(make) -> None:
         tracemalloc.stop()
 
 
-def test_members_that_cannot_be_are_left_out() -> None:
+def test_invalid_members_in_a_push_pull_are_skipped_and_counted() -> None:
     good, nameless, cut_versions, unknown_state = NODES[0], b"\x80", {"Vsn": msgpack.raw(b"\1\5")}, {"State": b"\x09"}
     whole = {"Name": msgpack.text("x"), "Addr": msgpack.raw(b"\x7f\0\0\1"), "Port": msgpack.integer(1)}
     entries = [nameless, msgpack.fields({**whole, **cut_versions}), msgpack.fields({**whole, **unknown_state})]
@@ -197,14 +203,14 @@ def test_members_that_cannot_be_are_left_out() -> None:
     assert exchange == PushPull(join=False, nodes=(good,), user_state=b"ab", left_out=3)
 
 
-def test_a_reader_is_for_one_message() -> None:
+def test_feeding_a_reader_after_its_message_is_complete_fails_an_assertion() -> None:
     reader = StreamReader(dialling=True)
     assert reader.feed(encode_stream(Ack(sequence=1), dialling=False)) == Ack(sequence=1)
     with pytest.raises(AssertionError):
         reader.feed(b"more")
 
 
-def test_what_is_too_large_is_not_sent() -> None:
+def test_encoding_an_oversized_stream_message_raises_too_large() -> None:
     with pytest.raises(TooLarge, match="the limit is"):
         encode_stream(User(payload=bytes(STREAM_BYTES_MAX)), dialling=True)
     with pytest.raises(TooLarge, match="user state"):
@@ -213,7 +219,7 @@ def test_what_is_too_large_is_not_sent() -> None:
         encode_stream(PushPull(join=False, nodes=NODES[:1] * (NODES_MAX + 1)), dialling=True)
 
 
-def test_types() -> None:
+def test_stream_messages_start_with_the_expected_type_bytes() -> None:
     assert {data[0] for data in (encode_stream(each, dialling=False) for each in MESSAGES.values())} == {
         MessageType.PUSH_PULL,
         MessageType.PING,

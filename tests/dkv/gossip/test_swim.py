@@ -27,7 +27,7 @@ from tests.dkv.gossip.swim_bench import A, B, Bench, C, D, alive, dead, entry, s
 # --- what becomes of members ------------------------------------------------------------------------------------------
 
 
-def test_it_is_its_own_first_member() -> None:
+def test_a_new_swim_node_lists_itself_as_its_only_member() -> None:
     bench = Bench()
     assert [node.node for node in bench.swim.members] == ["a"]
     assert bench.swim.ourselves.incarnation == 1
@@ -36,7 +36,7 @@ def test_it_is_its_own_first_member() -> None:
     assert fresh.member.name == "a"
 
 
-def test_a_members_life() -> None:
+def test_alive_suspect_and_dead_messages_produce_the_expected_member_events() -> None:
     bench = Bench()
     story: list[tuple[Message, list[type[Event]]]] = [
         (alive("b", 1), [MemberJoined]),
@@ -57,7 +57,7 @@ def test_a_members_life() -> None:
         assert [type(event) for event in bench.events()] == expected, message
 
 
-def test_what_it_believes_it_tells_on_and_the_rest_not() -> None:
+def test_accepted_messages_are_rebroadcast_and_ignored_ones_are_not() -> None:
     bench = Bench("b", "c", "d")
     bench.hear(suspect("d", "b"), alive("d", 1))
     told = [message for message, _ in bench.run(3.0)]
@@ -74,7 +74,7 @@ def test_another_address_under_a_known_name_is_a_conflict() -> None:
     assert bench.swim.members["b"].address == B
 
 
-def test_a_port_of_zero_is_ours() -> None:
+def test_a_member_with_port_zero_is_assumed_to_use_the_local_port() -> None:
     bench = Bench()
     bench.hear(alive("b", address=Address("10.0.0.2", 0)))
     assert bench.swim.members["b"].address == B
@@ -84,7 +84,7 @@ def test_a_port_of_zero_is_ours() -> None:
 
 
 @pytest.mark.parametrize("accusation", [suspect("a", "b", 7), dead("a", "b", 7), alive("a", 7, meta=b"other")])
-def test_it_refutes_what_is_untrue_of_itself(accusation: Message) -> None:
+def test_a_node_refutes_a_false_claim_about_itself_with_a_higher_incarnation(accusation: Message) -> None:
     bench = Bench("b")
     bench.hear(accusation)
     assert bench.events() == [Refuted(8)]
@@ -93,7 +93,7 @@ def test_it_refutes_what_is_untrue_of_itself(accusation: Message) -> None:
     assert (refutation.node, refutation.incarnation) == ("a", 8)
 
 
-def test_a_refutation_waits_until_there_is_somebody_to_hear_it() -> None:
+def test_a_refutation_stays_queued_until_another_member_is_known() -> None:
     bench = Bench()
     bench.hear(dead("a", "b", 3))
     assert list(bench.run(60.0)) == []
@@ -102,7 +102,7 @@ def test_a_refutation_waits_until_there_is_somebody_to_hear_it() -> None:
     assert told[0].incarnation == 4
 
 
-def test_an_incarnation_that_nobody_can_beat_is_survived() -> None:
+def test_a_node_keeps_working_after_a_claim_with_the_maximum_incarnation() -> None:
     """Only a forger comes so far. Others forget what he said after a while, and our states say that we are alive."""
     bench = Bench("b")
     bench.hear(dead("a", "b", U32_MAX))
@@ -114,7 +114,7 @@ def test_an_incarnation_that_nobody_can_beat_is_survived() -> None:
     assert bench.until(Dead)[0] == dead("a", "a", U32_MAX)
 
 
-def test_after_a_restart_it_beats_what_the_cluster_remembers_of_it() -> None:
+def test_a_restarted_node_raises_its_incarnation_above_the_one_the_cluster_remembers() -> None:
     bench = Bench()
     theirs = PushPull(join=True, nodes=(entry("a", State.LEFT, 5), entry("b", State.ALIVE)))
     assert bench.swim.merge(theirs, B, 0.0) == ""
@@ -122,7 +122,7 @@ def test_after_a_restart_it_beats_what_the_cluster_remembers_of_it() -> None:
     assert bench.swim.ourselves.incarnation == 6
 
 
-def test_leaving() -> None:
+def test_a_leaving_node_broadcasts_its_leave_refutes_nothing_and_still_answers_pings() -> None:
     bench = Bench("b")
     bench.swim.leave(0.0)
     assert [type(event) for event in bench.events()] == [MemberLeft]
@@ -137,7 +137,7 @@ def test_leaving() -> None:
 
 
 @pytest.mark.parametrize("others", [(), ("b",)])
-def test_who_has_left_knows_itself_for_as_long_as_it_runs(others: tuple[str, ...]) -> None:
+def test_a_node_that_has_left_keeps_its_own_member_entry(others: tuple[str, ...]) -> None:
     """Its own entry went with those of others who had left half a minute ago, and gossip ended with an IndexError."""
     bench = Bench(*others)
     bench.swim.leave(0.0)
@@ -146,13 +146,13 @@ def test_who_has_left_knows_itself_for_as_long_as_it_runs(others: tuple[str, ...
     assert bench.swim.members["a"].state is State.LEFT
 
 
-def test_alone_there_is_nobody_to_take_leave_of() -> None:
+def test_a_lone_nodes_leave_counts_as_broadcast_at_once() -> None:
     bench = Bench()
     bench.swim.leave(0.0)
     assert bench.swim.leave_is_broadcast
 
 
-def test_new_tags_are_a_new_incarnation() -> None:
+def test_a_tag_update_increments_the_incarnation() -> None:
     bench = Bench("b")
     bench.swim.update_meta(b"tags", 0.0)
     assert [type(event) for event in bench.events()] == [MemberUpdated]
@@ -161,7 +161,9 @@ def test_new_tags_are_a_new_incarnation() -> None:
 
 
 @pytest.mark.parametrize(("reclaim_s", "moved"), [(0.0, False), (10.0, False), (2.0, True)])
-def test_the_address_of_a_dead_members_name(reclaim_s: float, moved: bool) -> None:
+def test_a_dead_members_name_can_move_to_a_new_address_only_after_the_reclaim_time(
+    reclaim_s: float, moved: bool
+) -> None:
     bench = Bench("b", profile=replace(LAN, dead_node_reclaim_s=reclaim_s))
     bench.hear(dead("b", "c"))
     bench.events()
@@ -170,14 +172,14 @@ def test_the_address_of_a_dead_members_name(reclaim_s: float, moved: bool) -> No
     assert [type(event) for event in bench.events()] == [MemberJoined if moved else NameConflict]
 
 
-def test_it_does_not_join_itself() -> None:
+def test_joining_the_nodes_own_address_fails_without_a_connection() -> None:
     bench = Bench()
     bench.swim.join(A, 0.0)
     assert bench.swim.streams_to_open(0.0) == []
     assert bench.events() == [JoinFinished(A, "that is our own address")]
 
 
-def test_a_direct_message_takes_no_gossip_with_it() -> None:
+def test_a_direct_message_carries_no_piggybacked_gossip() -> None:
     bench = Bench("b")
     bench.sent()
     bench.hear(alive("c"))
@@ -187,7 +189,7 @@ def test_a_direct_message_takes_no_gossip_with_it() -> None:
     assert bench.extra == [b"a query"]
 
 
-def test_rounds_of_gossip_rest_while_there_is_nothing_to_tell_and_keep_their_rhythm() -> None:
+def test_gossip_rounds_pause_while_the_queue_is_empty_and_resume_on_schedule() -> None:
     bench = Bench("b", profile=replace(LAN, probe_interval_s=100.0, push_pull_interval_s=100.0))
     first_s, interval_s = bench.swim.next_timer(), LAN.gossip_interval_s
     assert list(bench.run(10.0))

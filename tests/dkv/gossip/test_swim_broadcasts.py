@@ -12,7 +12,7 @@ from dkv.gossip.memberlist.outbox import Broadcasts
 from dkv.gossip.memberlist.timers import Timer, Timers
 
 
-def test_the_least_sent_goes_first_then_the_largest_then_the_newest() -> None:
+def test_broadcasts_are_ordered_by_fewest_sends_then_largest_then_newest() -> None:
     queue = Broadcasts()
     for data in (b"old", b"large one", b"new"):
         queue.queue(data)
@@ -21,7 +21,7 @@ def test_the_least_sent_goes_first_then_the_largest_then_the_newest() -> None:
     assert queue.take(0, 100, 3) == [b"old", b"large one", b"new"]
 
 
-def test_what_does_not_fit_waits_and_smaller_ones_pass_it() -> None:
+def test_a_broadcast_that_does_not_fit_waits_while_smaller_ones_are_sent() -> None:
     queue = Broadcasts()
     queue.queue(b"x" * 50)
     queue.queue(b"y")
@@ -31,7 +31,7 @@ def test_what_does_not_fit_waits_and_smaller_ones_pass_it() -> None:
     assert len(queue) == 0
 
 
-def test_a_newer_one_of_the_same_name_replaces_it_and_is_sent_as_often_as_any() -> None:
+def test_a_newer_broadcast_with_the_same_name_replaces_the_old_and_resets_its_count() -> None:
     queue = Broadcasts()
     queue.queue(b"suspect", "m")
     assert queue.take(0, 100, 2) == [b"suspect"]
@@ -40,7 +40,7 @@ def test_a_newer_one_of_the_same_name_replaces_it_and_is_sent_as_often_as_any() 
     assert "m" not in queue
 
 
-def test_a_full_queue_drops_what_was_sent_most() -> None:
+def test_a_full_queue_drops_the_broadcast_that_was_sent_most_often() -> None:
     queue = Broadcasts(broadcasts_max=2)
     queue.queue(b"sent", "s")
     queue.take(0, 100, 9)
@@ -56,7 +56,7 @@ def test_a_full_queue_drops_what_was_sent_most() -> None:
     st.integers(1, 5),
     st.integers(10, 60),
 )
-def test_each_is_sent_exactly_so_often_within_the_room(
+def test_each_broadcast_that_fits_is_sent_exactly_the_configured_number_of_times(
     messages: list[tuple[str | None, int]], transmits: int, room: int
 ) -> None:
     queue = Broadcasts()
@@ -77,7 +77,7 @@ def test_each_is_sent_exactly_so_often_within_the_room(
 
 
 @given(st.integers(0, 2**32))
-def test_alarms_ring_in_order_and_once(seed: int) -> None:
+def test_each_timer_fires_once_and_only_when_it_is_due(seed: int) -> None:
     rng, timers, twin = random.Random(seed), Timers(), dict[str, float]()
     for _ in range(30):
         name = rng.choice("abcd")

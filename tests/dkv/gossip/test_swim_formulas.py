@@ -13,7 +13,7 @@ from dkv.gossip.memberlist.profiles import LAN, LOCAL, PROFILES, WAN, Profile
     ("profile", "members", "sends"),
     [(LAN, 1, 4), (LAN, 9, 4), (LAN, 10, 8), (LAN, 99, 8), (LAN, 100, 12), (LAN, 999, 12), (LOCAL, 3, 2)],
 )
-def test_a_broadcast_is_sent_so_often(profile: Profile, members: int, sends: int) -> None:
+def test_the_retransmit_limit_depends_on_profile_and_member_count(profile: Profile, members: int, sends: int) -> None:
     assert profile.retransmit_limit(members) == sends
 
 
@@ -28,7 +28,9 @@ def test_states_are_exchanged_less_often_in_large_clusters(members: int, seconds
     ("profile", "members", "seconds"),
     [(LAN, 0, 4.0), (LAN, 10, 4.0), (LAN, 30, 5.908), (LAN, 100, 8.0), (WAN, 5, 30.0), (LOCAL, 3, 3.0)],
 )
-def test_a_suspicion_lasts_at_least(profile: Profile, members: int, seconds: float) -> None:
+def test_the_minimum_suspicion_time_depends_on_profile_and_member_count(
+    profile: Profile, members: int, seconds: float
+) -> None:
     assert suspicion_min_s(profile, members) == pytest.approx(seconds)
 
 
@@ -36,7 +38,9 @@ def test_a_suspicion_lasts_at_least(profile: Profile, members: int, seconds: flo
     ("profile", "members", "wanted"),
     [(LAN, 2, 0), (LAN, 3, 0), (LAN, 4, 2), (LAN, 1000, 2), (LOCAL, 2, 0), (LOCAL, 3, 1), (WAN, 5, 0), (WAN, 6, 4)],
 )
-def test_confirmations_are_wanted_only_where_others_can_give_them(profile: Profile, members: int, wanted: int) -> None:
+def test_suspicion_confirmations_are_expected_only_if_there_are_enough_members(
+    profile: Profile, members: int, wanted: int
+) -> None:
     assert confirmations_wanted(profile, members) == wanted
 
 
@@ -44,7 +48,9 @@ def test_confirmations_are_wanted_only_where_others_can_give_them(profile: Profi
     ("profile", "members", "totals"),
     [(LAN, 5, [24.0, 11.381, 4.0]), (LOCAL, 3, [18.0, 3.0]), (LOCAL, 2, [3.0]), (LAN, 3, [4.0])],
 )
-def test_each_confirmation_shortens_it(profile: Profile, members: int, totals: list[float]) -> None:
+def test_each_independent_confirmation_shortens_the_suspicion_timeout(
+    profile: Profile, members: int, totals: list[float]
+) -> None:
     suspicion = Suspicion(profile, members, "first", now=100.0)
     assert suspicion.due == pytest.approx(100.0 + totals[0])
     assert not suspicion.confirm("first"), "the accuser confirmed himself"
@@ -55,7 +61,7 @@ def test_each_confirmation_shortens_it(profile: Profile, members: int, totals: l
     assert not suspicion.confirm("one too many")
 
 
-def test_health_has_bounds() -> None:
+def test_the_awareness_score_stays_within_its_bounds_and_scales_timeouts() -> None:
     awareness = Awareness(8)
     awareness.change(-1)
     assert (awareness.score, awareness.scale_s(1.0)) == (0, 1.0)
@@ -66,6 +72,6 @@ def test_health_has_bounds() -> None:
 
 
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=PROFILES)
-def test_a_probe_has_time_for_the_others(profile: Profile) -> None:
+def test_probe_timeout_and_gossip_interval_fit_within_the_probe_interval(profile: Profile) -> None:
     assert profile.probe_timeout_s < profile.probe_interval_s
     assert profile.gossip_interval_s <= profile.probe_interval_s

@@ -15,7 +15,7 @@ from dkv.gossip.wire.packets import decode_packet
 from tests.dkv.gossip.swim_bench import STRANGER, A, B, Bench, C, D, alive, dead, suspect
 
 
-def test_pings_are_answered_where_they_ask_for_it() -> None:
+def test_a_ping_is_acked_to_its_stated_source_or_else_to_its_sender() -> None:
     bench = Bench()
     bench.hear(Ping(sequence=1, node="a"), source=STRANGER)
     bench.hear(Ping(sequence=2), source=STRANGER)
@@ -38,7 +38,7 @@ def test_an_ack_ends_the_probe() -> None:
     assert not any(isinstance(message, Suspect) for message, _ in bench.run(0.9))
 
 
-def test_without_one_others_are_asked_and_at_last_it_is_suspected_and_dead() -> None:
+def test_an_unacked_ping_leads_to_indirect_pings_then_suspicion_then_death() -> None:
     bench = Bench("b", "c", "d")
     ping, target = bench.until(Ping)
     began = bench.now
@@ -59,7 +59,7 @@ def test_without_one_others_are_asked_and_at_last_it_is_suspected_and_dead() -> 
     assert ping.node in {e.member.name for e in bench.events() if isinstance(e, MemberFailed)}
 
 
-def test_nacks_tell_that_we_are_well() -> None:
+def test_nacks_from_indirect_probes_keep_the_awareness_score_at_zero() -> None:
     bench = Bench("b", "c", "d")
     ping, _ = bench.until(Ping)
     bench.until(IndirectPing)
@@ -69,7 +69,7 @@ def test_nacks_tell_that_we_are_well() -> None:
 
 
 @pytest.mark.parametrize("over_tcp", [True, False])
-def test_a_late_ack_or_one_over_tcp_saves_the_target(over_tcp: bool) -> None:
+def test_a_late_ack_or_a_tcp_ack_prevents_suspicion(over_tcp: bool) -> None:
     bench = Bench("b", "c")
     ping, _ = bench.until(Ping)
     bench.until(IndirectPing)
@@ -91,7 +91,7 @@ def test_wrong_tcp_ack_leaves_target_suspected() -> None:
     bench.until(Suspect)
 
 
-def test_a_suspect_is_told_so_with_the_ping() -> None:
+def test_a_ping_to_a_suspected_member_includes_the_suspect_message() -> None:
     bench = Bench("b")
     bench.hear(suspect("b", "c"))
     while True:
@@ -115,7 +115,7 @@ def test_an_indirect_ping_is_relayed_and_its_ack_goes_back() -> None:
 
 
 @pytest.mark.parametrize("nack", [True, False])
-def test_without_an_ack_it_says_so_if_it_was_asked_to(nack: bool) -> None:
+def test_an_unacked_indirect_ping_sends_a_nack_only_if_requested(nack: bool) -> None:
     bench = Bench()
     bench.hear(IndirectPing(sequence=77, node="x", target=D, nack=nack), source=C)
     bench.sent()
@@ -123,7 +123,7 @@ def test_without_an_ack_it_says_so_if_it_was_asked_to(nack: bool) -> None:
     assert later == ([(Nack(sequence=77), C)] if nack else [])
 
 
-def test_relays_are_bounded() -> None:
+def test_the_number_of_concurrently_relayed_indirect_pings_is_limited() -> None:
     bench = Bench()
     for _ in range(40):
         bench.hear(*(IndirectPing(sequence=n, node="x", target=D, nack=True) for n in range(50)), source=C)
@@ -131,7 +131,7 @@ def test_relays_are_bounded() -> None:
     assert sum(isinstance(message, Nack) for message, _ in bench.run(1.0)) == 1024
 
 
-def test_the_dead_are_told_for_a_while_and_then_forgotten() -> None:
+def test_dead_members_receive_gossip_for_a_while_and_are_then_forgotten() -> None:
     bench = Bench("b")
     bench.hear(dead("b", "c"))
     told = [m for m, address in bench.run(10.0) if isinstance(m, Dead) and address == B]

@@ -54,11 +54,13 @@ def alive(
         (node(ALIVE), alive(9, Address(HERE.host, 1)), CONFLICT),
     ],
 )
-def test_alive_about_another(known: NodeState | None, claim: Alive, verdict: Verdict) -> None:
+def test_an_alive_claim_about_another_member_is_judged_by_the_rule_table(
+    known: NodeState | None, claim: Alive, verdict: Verdict
+) -> None:
     assert judge_alive(known, claim, about_us=False, leaving=False, reclaimable=False) is verdict
 
 
-def test_the_name_of_the_long_dead_may_move() -> None:
+def test_a_reclaimable_dead_members_name_is_accepted_at_a_new_address() -> None:
     assert judge_alive(node(DEAD), alive(1, THERE), about_us=False, leaving=False, reclaimable=True) is ACCEPT
 
 
@@ -74,7 +76,9 @@ def test_the_name_of_the_long_dead_may_move() -> None:
         (alive(U32_MAX), REFUTE),
     ],
 )
-def test_alive_about_us(claim: Alive, verdict: Verdict) -> None:
+def test_an_alive_claim_about_this_node_follows_the_table_and_is_ignored_while_leaving(
+    claim: Alive, verdict: Verdict
+) -> None:
     assert judge_alive(node(), claim, about_us=True, leaving=False, reclaimable=False) is verdict
     assert judge_alive(node(), claim, about_us=True, leaving=True, reclaimable=False) is IGNORE
 
@@ -94,7 +98,9 @@ def test_alive_about_us(claim: Alive, verdict: Verdict) -> None:
         (node(LEFT), 6, IGNORE, IGNORE),
     ],
 )
-def test_suspect(known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict) -> None:
+def test_a_suspect_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
+    known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict
+) -> None:
     claim = Suspect(incarnation=incarnation, node="b", from_node="c")
     assert judge_suspect(known, claim, about_us=False) is other
     assert judge_suspect(known, claim, about_us=True) is ours
@@ -113,7 +119,9 @@ def test_suspect(known: NodeState | None, incarnation: int, other: Verdict, ours
         (node(LEFT), 9, IGNORE, IGNORE),
     ],
 )
-def test_dead(known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict) -> None:
+def test_a_dead_claim_is_accepted_ignored_or_refuted_by_the_rule_table(
+    known: NodeState | None, incarnation: int, other: Verdict, ours: Verdict
+) -> None:
     claim = Dead(incarnation=incarnation, node="b", from_node="c")
     assert judge_dead(known, claim, about_us=False, leaving=False) is other
     assert judge_dead(known, claim, about_us=True, leaving=False) is ours
@@ -122,7 +130,7 @@ def test_dead(known: NodeState | None, incarnation: int, other: Verdict, ours: V
 
 
 @given(st.sampled_from(State), st.integers(1, 9), st.integers(0, 9))
-def test_nobody_believes_less_than_it_knows(state: State, known: int, claimed: int) -> None:
+def test_a_claim_with_a_lower_incarnation_is_always_ignored(state: State, known: int, claimed: int) -> None:
     """A claim from the same address is believed only if its incarnation is not lower: views can only converge."""
     entry = node(state, known)
     verdicts = [
@@ -144,7 +152,7 @@ def test_nobody_believes_less_than_it_knows(state: State, known: int, claimed: i
         ([node(DEAD, name="c", versions=Versions(1, 5, 9, 2, 5, 5))], "c speaks memberlist protocol 9"),
     ],
 )
-def test_every_member_speaks_what_all_the_living_understand(theirs: list[NodeState], word: str) -> None:
+def test_incompatible_protocol_versions_are_refused_with_a_reason(theirs: list[NodeState], word: str) -> None:
     refusal = incompatibility([node()], theirs)
     assert word in refusal
     assert bool(refusal) == bool(word)
@@ -153,7 +161,9 @@ def test_every_member_speaks_what_all_the_living_understand(theirs: list[NodeSta
 @pytest.mark.parametrize(
     ("incarnation", "other", "ours"), [(4, IGNORE, IGNORE), (5, IGNORE, INQUIRE), (6, ACCEPT, INQUIRE)]
 )
-def test_the_same_member_elsewhere(incarnation: int, other: Verdict, ours: Verdict) -> None:
+def test_an_alive_claim_of_the_same_identity_at_a_new_address_is_judged_by_incarnation(
+    incarnation: int, other: Verdict, ours: Verdict
+) -> None:
     claim = alive(incarnation, THERE)
     for about_us, verdict in ((False, other), (True, ours)):
         assert judge_alive(node(), claim, about_us=about_us, leaving=False, reclaimable=False, same=True) is verdict

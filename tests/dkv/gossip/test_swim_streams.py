@@ -35,7 +35,7 @@ from tests.dkv.gossip.swim_bench import STRANGER, A, B, Bench, C, alive, dead, e
 # --- streams ----------------------------------------------------------------------------------------------------------
 
 
-def test_joining() -> None:
+def test_a_join_sends_a_push_pull_and_merges_the_reply() -> None:
     bench = Bench()
     bench.swim.join(STRANGER, 0.0)
     (stream,) = bench.swim.streams_to_open(0.0)
@@ -49,7 +49,7 @@ def test_joining() -> None:
 
 
 @pytest.mark.parametrize("how", ["refused", "answered with an error", "no answer"])
-def test_joins_that_fail_say_why_and_only_once(how: str) -> None:
+def test_a_failed_join_reports_its_reason_exactly_once(how: str) -> None:
     bench = Bench()
     bench.swim.join(STRANGER, 0.0)
     (stream,) = bench.swim.streams_to_open(0.0)
@@ -64,7 +64,7 @@ def test_joins_that_fail_say_why_and_only_once(how: str) -> None:
     assert event == JoinFinished(STRANGER, reasons.get(how, "no answer in time"))
 
 
-def test_a_state_gives_the_dead_a_chance() -> None:
+def test_a_member_reported_dead_in_a_push_pull_is_only_suspected() -> None:
     bench = Bench("b", "c")
     theirs = PushPull(join=False, nodes=(entry("b", State.DEAD), entry("c", State.SUSPECT)))
     answer = bench.swim.receive_stream(theirs, B, 0.0)
@@ -74,7 +74,7 @@ def test_a_state_gives_the_dead_a_chance() -> None:
     assert bench.events() == []
 
 
-def test_pings_and_user_messages_over_tcp() -> None:
+def test_tcp_pings_for_this_node_are_acked_and_tcp_user_messages_are_delivered() -> None:
     bench = Bench()
     assert bench.swim.receive_stream(Ping(sequence=4, node="a"), B, 0.0) == Ack(sequence=4)
     assert bench.swim.receive_stream(Ping(sequence=4, node="b"), B, 0.0) is None
@@ -82,7 +82,7 @@ def test_pings_and_user_messages_over_tcp() -> None:
     assert bench.events() == [UserMessage(b"\x03")]
 
 
-def test_states_are_exchanged_now_and_then() -> None:
+def test_push_pull_exchanges_happen_periodically() -> None:
     bench = Bench("b")
     opened = []
     while bench.now < 70.0:
@@ -97,7 +97,7 @@ def test_states_are_exchanged_now_and_then() -> None:
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-def test_gossip_of_the_layer_above_goes_with_ours_within_a_packet() -> None:
+def test_serf_broadcasts_share_a_packet_with_swim_gossip_within_the_size_limit() -> None:
     bench = Bench("b")
     bench.extra = [b"\x03" + bytes(600)]
     packets: list[tuple[bytes, Address]] = []
@@ -110,7 +110,7 @@ def test_gossip_of_the_layer_above_goes_with_ours_within_a_packet() -> None:
     assert len(packets[0][0]) <= 1405
 
 
-def test_with_a_keyring_everything_is_encrypted_and_the_rest_refused() -> None:
+def test_with_a_keyring_packets_are_encrypted_and_unencrypted_ones_are_refused() -> None:
     envelope = Envelope(b"cluster", Keyring(bytes(16)))
     bench = Bench("b", envelope=envelope)
     bench.until(Ping)
@@ -123,7 +123,7 @@ def test_with_a_keyring_everything_is_encrypted_and_the_rest_refused() -> None:
     assert bench.said(Ack), "after a rotation the old packets' key still opens, the new one seals"
 
 
-def test_a_full_table_turns_newcomers_away() -> None:
+def test_a_full_member_table_refuses_new_members_and_larger_tags() -> None:
     bench = Bench("b")
     for number in range(1000):
         many = [Alive(incarnation=1, node=f"{number}-{n}", address=C, meta=bytes(1400)) for n in range(20)]
@@ -153,7 +153,9 @@ MESSAGES = st.one_of(
 
 
 @given(st.lists(st.tuples(MESSAGES, st.floats(0, 3)), max_size=40), st.booleans())
-def test_whatever_is_said_it_stays_itself(script: list[tuple[Message, float]], leaves: bool) -> None:
+def test_a_node_stays_alive_with_a_rising_incarnation_under_random_messages(
+    script: list[tuple[Message, float]], leaves: bool
+) -> None:
     """It is alive under a rising incarnation until it leaves, and suspects only members that it has."""
     bench, incarnation = Bench(), 1
     for number, (message, pause_s) in enumerate(script):

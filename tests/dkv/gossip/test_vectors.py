@@ -74,14 +74,14 @@ def said(decoded: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
-def test_what_datagrams_say(vector: Vector) -> None:
+def test_recorded_datagrams_decode_to_the_expected_messages(vector: Vector) -> None:
     packet = decode_packet(vector.data, vector.envelope)
     assert packet.rejected == ()
     assert [told(message) for message in packet.messages] == [said(each) for each in inside(vector.decoded)]
 
 
 @pytest.mark.parametrize("vector", TCP, ids=by_name)
-def test_what_streams_say(vector: Vector) -> None:
+def test_recorded_streams_decode_to_the_expected_messages(vector: Vector) -> None:
     message = decode_stream(vector.data, vector.envelope, dialling=vector.dialling)
     (expected,) = inside(vector.decoded)
     assert told(message) == said(expected)
@@ -97,7 +97,7 @@ def test_a_stream_is_complete_at_its_last_byte_however_it_is_cut(vector: Vector)
 
 
 @pytest.mark.parametrize("vector", [each for each in UDP if each.by_an_agent], ids=by_name)
-def test_datagrams_as_agents_write_them(vector: Vector) -> None:
+def test_re_encoded_datagrams_match_the_real_agents_bytes(vector: Vector) -> None:
     wrapped = layers(vector.decoded)
     packet = decode_packet(vector.data, vector.envelope)
     written = peer_packet(
@@ -137,7 +137,7 @@ def written_again(payload: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("vector", [each for each in TCP if each.by_an_agent], ids=by_name)
-def test_streams_as_agents_write_them(vector: Vector) -> None:
+def test_re_encoded_streams_match_the_real_agents_bytes(vector: Vector) -> None:
     wrapped = layers(vector.decoded)
     message = decode_stream(vector.data, vector.envelope, dialling=vector.dialling)
     if isinstance(message, PushPull) and message.user_state:
@@ -156,7 +156,7 @@ def test_streams_as_agents_write_them(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", [each for each in UDP if not each.by_an_agent], ids=by_name)
-def test_what_we_write_of_the_python_members_datagrams_says_the_same(vector: Vector) -> None:
+def test_recorded_datagrams_of_the_python_member_round_trip(vector: Vector) -> None:
     packet = decode_packet(vector.data, vector.envelope)
     written = encode_packet(
         [messages.encode(message) for message in packet.messages], vector.envelope, nonce=bytes(NONCE_BYTES)
@@ -165,24 +165,24 @@ def test_what_we_write_of_the_python_members_datagrams_says_the_same(vector: Vec
 
 
 @pytest.mark.parametrize("vector", [each for each in TCP if not each.by_an_agent], ids=by_name)
-def test_what_we_write_of_the_python_members_streams_says_the_same(vector: Vector) -> None:
+def test_recorded_streams_of_the_python_member_round_trip(vector: Vector) -> None:
     message = decode_stream(vector.data, vector.envelope, dialling=vector.dialling)
     written = encode_stream(message, vector.envelope, dialling=not vector.dialling, nonce=bytes(NONCE_BYTES))
     assert decode_stream(written, vector.envelope, dialling=vector.dialling) == message
 
 
 @pytest.mark.parametrize("vector", CODEC, ids=by_name)
-def test_compression(vector: Vector) -> None:
+def test_lzw_compression_and_decompression_match_the_recorded_vectors(vector: Vector) -> None:
     plain = bytes.fromhex(vector.decoded["plain_hex"])
     assert lzw.lzw_decompress(vector.data, len(plain)) == plain
     assert lzw_compress(plain) == vector.data
 
 
-def test_the_keyring_file() -> None:
+def test_a_real_agents_keyring_file_round_trips() -> None:
     vector = named("keyring-file")
     assert keyring_as_json(keyring_from_json(vector.data.decode())) == vector.decoded["text"]
 
 
-def test_an_ack_over_tcp_says_nothing_about_coordinates() -> None:
+def test_a_recorded_tcp_ack_decodes_without_a_coordinate_payload() -> None:
     vector = named("tcp-lzw/ack-response-nopayload")
     assert decode_stream(vector.data, dialling=True) == Ack(sequence=77)

@@ -45,7 +45,9 @@ def mutated(request: list[Command]) -> set[str]:
 
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=scaled(200), deadline=None)
-def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> None:
+def test_packing_keeps_requests_whole_and_in_order_and_separates_writers_of_a_key(
+    requests: list[list[Command]],
+) -> None:
     payloads = payloads_of(requests)
     assert [request for payload in payloads for request in requests_of(payload)] == requests
     for payload in payloads:
@@ -57,7 +59,7 @@ def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> Non
 
 @given(REQUESTS)
 @settings(derandomize=True, max_examples=scaled(200), deadline=None)
-def test_a_payload_ends_only_for_a_reason(requests: list[list[Command]]) -> None:
+def test_a_new_payload_starts_only_at_a_key_conflict_or_the_size_limit(requests: list[list[Command]]) -> None:
     for payload, following in pairwise(payloads_of(requests)):
         request = requests_of(following)[0]
         together = len(encode_batch(Batch(2**53, payload.commands + request)))
@@ -71,7 +73,7 @@ def test_the_deletion_of_a_prefix_has_an_entry_of_its_own() -> None:
     assert [payload.commands for payload in payloads] == [[get], [deletion], [deletion], [get, put], [deletion]]
 
 
-def test_no_requests_no_payloads() -> None:
+def test_packing_no_requests_gives_no_payloads() -> None:
     assert payloads_of([]) == []
 
 
@@ -85,12 +87,12 @@ def test_one_request_may_write_a_key_twice() -> None:
     assert [payload.lengths for payload in payloads_of(requests)] == [[2], [1]]
 
 
-def test_commands_are_limited() -> None:
+def test_a_payload_holds_at_most_the_maximum_number_of_commands() -> None:
     requests = [[Command(Op.SET, f"k{number}")] for number in range(BATCH_COMMANDS_MAX + 1)]
     assert [len(payload.commands) for payload in payloads_of(requests)] == [BATCH_COMMANDS_MAX, 1]
 
 
-def test_the_largest_command_fits() -> None:
+def test_a_command_of_the_maximum_size_fits_into_one_payload() -> None:
     command = Command(Op.SET, "k" * KEY_BYTES_MAX, "€" * (VALUE_BYTES_MAX // 3), 2**53, 1, "€" * 128)
     validate(command)
     validate_request([command])
@@ -104,18 +106,18 @@ def test_the_largest_command_fits() -> None:
         ([Command(Op.SET, "k", "v" * VALUE_BYTES_MAX)] * 2, "the limit is 2097152 bytes"),
     ],
 )
-def test_a_request_beyond_an_entry_is_refused(request_: list[Command], says: str) -> None:
+def test_a_request_too_large_for_one_log_entry_is_refused(request_: list[Command], says: str) -> None:
     with pytest.raises(TooLarge, match=says):
         validate_request(request_)
 
 
-def test_the_largest_value_that_can_be_allowed_fits_an_entry() -> None:
+def test_the_largest_configurable_value_fits_into_one_log_entry() -> None:
     command = Command(Op.SET, "k" * KEY_BYTES_MAX, b"v" * VALUE_BYTES_MOST, 2**53, 1, "i" * 128)
     validate(command)
     assert validate_request([command]) <= BATCH_BYTES_MAX
 
 
-def test_no_value_is_larger_than_the_cluster_takes_wherever_it_stands() -> None:
+def test_the_value_size_limit_applies_to_sets_in_batches_and_transactions() -> None:
     large = Command(Op.SET, "k", "é" * 6)
     txn = command_of(Transaction([], [], [large]))
     for request in ([large], [Command(Op.GET, "k"), large], [txn]):

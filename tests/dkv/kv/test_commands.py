@@ -48,17 +48,17 @@ SAMPLE = Batch(
 
 @given(BATCHES)
 @settings(derandomize=True)
-def test_a_batch_survives_its_bytes(batch: Batch) -> None:
+def test_a_batch_round_trips_through_encoding(batch: Batch) -> None:
     assert decode_batch(encode_batch(batch)) == batch
 
 
 @given(COMMANDS)
 @settings(derandomize=True)
-def test_size_is_an_upper_bound(command: Command) -> None:
+def test_size_bytes_is_an_upper_bound_of_a_commands_encoded_size(command: Command) -> None:
     assert size_bytes(command) >= len(msgspec.msgpack.encode(command))
 
 
-def test_every_prefix_and_every_tail_is_refused() -> None:
+def test_a_truncated_batch_or_one_with_trailing_bytes_is_refused() -> None:
     payload = encode_batch(SAMPLE)
     for end in range(len(payload)):
         with pytest.raises(BadBatch):
@@ -67,7 +67,7 @@ def test_every_prefix_and_every_tail_is_refused() -> None:
         decode_batch(payload + b"\x00")
 
 
-def test_bit_flips_are_refused_or_are_another_batch() -> None:
+def test_a_batch_with_a_flipped_bit_is_refused_or_decodes_to_a_different_batch() -> None:
     payload = encode_batch(SAMPLE)
     refused = 0
     for position in range(len(payload) * 8):
@@ -80,7 +80,7 @@ def test_bit_flips_are_refused_or_are_another_batch() -> None:
     assert refused > len(payload)
 
 
-def test_random_bytes_raise_nothing_else() -> None:
+def test_decoding_random_bytes_raises_only_bad_batch() -> None:
     rng = random.Random(1)
     refused = 0
     for _ in range(5000):
@@ -114,7 +114,7 @@ def test_crafted_payloads_are_refused(payload: bytes) -> None:
         decode_batch(payload)
 
 
-def test_fingerprints_tell_everything_but_the_id() -> None:
+def test_a_fingerprint_depends_on_every_command_field_except_the_id() -> None:
     base = Command(Op.SET, "k", "v", 5, 1000, "a")
     others = [
         Command(Op.DELETE, "k", "v", 5, 1000, "a"),
@@ -139,7 +139,7 @@ def test_fingerprints_tell_everything_but_the_id() -> None:
         Command(Op.DELETE, "k", cas=3),
     ],
 )
-def test_what_a_user_may_ask(command: Command) -> None:
+def test_valid_user_commands_pass_validation_and_round_trip(command: Command) -> None:
     validate(command)
     assert decode_batch(encode_batch(Batch(0, [command]))).commands == [command]
 
@@ -164,6 +164,6 @@ def test_what_a_user_may_ask(command: Command) -> None:
         (Command(Op.SET, "k", id="\udfff"), BadRequest, "The id holds a lone surrogate"),
     ],
 )
-def test_what_a_user_may_not_ask(command: Command, error: type[DkvError], says: str) -> None:
+def test_invalid_user_commands_are_refused_with_a_reason(command: Command, error: type[DkvError], says: str) -> None:
     with pytest.raises(error, match=says):
         validate(command)

@@ -29,7 +29,7 @@ def keys(machine: KeyValue) -> list[str]:
     return [key for key, _ in machine.page(Query("", "", 1000, True)).rows]
 
 
-def test_all_of_it_goes_at_once_and_its_rows_in_steps() -> None:
+def test_a_prefix_deletion_hides_all_keys_at_once_and_removes_their_rows_in_steps() -> None:
     machine = filled()
     assert apply(machine, delete_prefix("a/")) == [Result(Code.OK, 2, True, 45)]
     assert (machine.count, machine.get("a/07"), keys(machine)) == (2, None, ["a", "b"])
@@ -42,7 +42,7 @@ def test_all_of_it_goes_at_once_and_its_rows_in_steps() -> None:
     assert apply(machine, delete_prefix("a/")) == [Result(Code.OK, 0, False, 0)]
 
 
-def test_a_small_one_is_cleared_at_once() -> None:
+def test_a_small_prefix_deletion_removes_its_rows_at_once() -> None:
     machine = filled(9)
     assert apply(machine, delete_prefix("a"))[0].value == 10
     assert (machine._rows.count, machine.next_expiry_ms()) == (1, None)
@@ -58,13 +58,13 @@ def test_a_small_one_is_cleared_at_once() -> None:
         (put("a/40"), Result(Code.OK, 3, False)),
     ],
 )
-def test_whoever_comes_after_it_finds_nothing(command: Command, result: Result) -> None:
+def test_commands_after_a_prefix_deletion_treat_its_keys_as_absent(command: Command, result: Result) -> None:
     machine = filled()
     apply(machine, delete_prefix("a/"))
     assert apply(machine, command) == [result]
 
 
-def test_what_is_written_after_it_stays_and_a_second_one_takes_that() -> None:
+def test_keys_written_after_a_prefix_deletion_survive_until_a_second_deletion() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/"))
     apply(machine, *(put(f"a/{number}", "new") for number in (40, 41, 50)))
@@ -79,7 +79,7 @@ def test_what_is_written_after_it_stays_and_a_second_one_takes_that() -> None:
     assert machine._rows.count == 4
 
 
-def test_expired_keys_are_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_prefix_deletion_does_not_count_expired_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "SWEEP_ROWS_MAX", 0)
     machine = filled()
     apply(machine, *(put(f"a/{number:02}", ttl_ms=10) for number in range(5)), put("a/05", ttl_ms=500), time_ms=100)
@@ -91,7 +91,7 @@ def test_expired_keys_are_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert machine.next_expiry_ms() is None
 
 
-def test_a_checkpoint_in_the_middle_goes_on_alike() -> None:
+def test_a_state_loaded_from_a_checkpoint_during_a_prefix_deletion_continues_identically() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/1"))
     apply(machine, delete_prefix("a/"))
@@ -107,7 +107,7 @@ def test_a_checkpoint_in_the_middle_goes_on_alike() -> None:
     assert loaded._rows.deletions == machine._rows.deletions == []
 
 
-def test_those_that_wait_are_bounded_and_the_refusal_is_not_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_prefix_deletions_are_limited_and_a_refused_one_can_be_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "DELETIONS_MAX", 1)
     machine = filled(45)
     apply(machine, *(put(f"c/{number:02}") for number in range(20)))
@@ -120,7 +120,7 @@ def test_those_that_wait_are_bounded_and_the_refusal_is_not_remembered(monkeypat
     assert apply(machine, delete_prefix("a/", id="1"))[0].value == 45
 
 
-def test_a_reader_with_a_state_of_its_own_sees_what_was_there() -> None:
+def test_a_read_view_opened_before_a_prefix_deletion_still_sees_the_keys() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/0"))
     hold = machine.open_view()
@@ -135,7 +135,7 @@ def test_a_reader_with_a_state_of_its_own_sees_what_was_there() -> None:
     assert keys(machine) == ["a", "b"]
 
 
-def test_the_list_of_deletions_comes_before_all_rows() -> None:
+def test_a_snapshot_must_list_its_prefix_deletions_before_all_rows() -> None:
     machine = filled()
     apply(machine, delete_prefix("a/"))
     taken = list(machine.freeze())

@@ -15,7 +15,7 @@ def drain(expiries: Expiries, clock_ms: int, count_max: int) -> list[str]:
     return taken
 
 
-def test_only_slots_wholly_past_are_due() -> None:
+def test_keys_are_due_only_once_their_whole_time_slot_has_passed() -> None:
     expiries = Expiries()
     assert expiries.next_ms() is None
     expiries.add("k", SLOT_MS * 3 + 1)
@@ -25,7 +25,7 @@ def test_only_slots_wholly_past_are_due() -> None:
     assert expiries.next_ms() is None
 
 
-def test_what_left_does_not_come() -> None:
+def test_a_discarded_or_rescheduled_key_is_not_due_at_its_old_time() -> None:
     expiries = Expiries()
     for key in "abc":
         expiries.add(key, 1)
@@ -36,7 +36,7 @@ def test_what_left_does_not_come() -> None:
     assert expiries.next_ms() == 11 * SLOT_MS
 
 
-def test_the_order_of_arrival_does_not_matter_nor_does_a_copy_made_half_way() -> None:
+def test_expiry_order_is_independent_of_insertion_order_and_of_copying_midway() -> None:
     rng = random.Random(7)
     pairs = [(f"k{number}", rng.randrange(5 * SLOT_MS)) for number in range(2000)]
     one, two = Expiries(), Expiries()
@@ -58,7 +58,7 @@ def test_the_order_of_arrival_does_not_matter_nor_does_a_copy_made_half_way() ->
     assert slots == sorted(slots)
 
 
-def test_keys_that_leave_a_slot_while_it_is_taken() -> None:
+def test_keys_discarded_from_a_partly_taken_slot_are_not_returned() -> None:
     expiries = Expiries()
     keys = [f"k{number}" for number in range(500)]
     for key in keys:
@@ -71,7 +71,7 @@ def test_keys_that_leave_a_slot_while_it_is_taken() -> None:
     assert sorted(taken + gone + rest) == sorted(keys)
 
 
-def test_a_key_that_is_refreshed_for_ever_leaves_nothing_behind() -> None:
+def test_a_repeatedly_refreshed_key_leaves_a_bounded_number_of_stale_slots() -> None:
     expiries = Expiries()
     expires_ms = 1
     expiries.add("k", expires_ms)

@@ -50,7 +50,7 @@ def apply(machine: KeyValue, index: int, time_ms: int, *commands: Command) -> No
     machine.apply(index, encode_batch(Batch(time_ms, list(commands))))
 
 
-def test_what_is_told_of_one_entry() -> None:
+def test_the_history_lists_an_entrys_user_key_changes_in_order() -> None:
     machine = KeyValue()
     apply(machine, 2, 1, Command(Op.SET, "a", "1"), Command(Op.SET, "b", "1", ttl_ms=1), Command(Op.SET, "\0own", "x"))
     apply(machine, 3, 2, Command(Op.SET, "b", "2"), Command(Op.DELETE, "a"), Command(Op.DELETE, "none"))
@@ -68,7 +68,7 @@ def test_what_is_told_of_one_entry() -> None:
     assert newer is machine._rows._tables[hash("b") % 127]["b"], "history and table share their bytes"
 
 
-def test_an_expiry_is_told_when_it_is_swept() -> None:
+def test_an_expiry_appears_in_the_history_when_the_key_is_swept() -> None:
     machine = KeyValue()
     apply(machine, 2, 1, Command(Op.SET, "a", "1", ttl_ms=5), Command(Op.SET, "b", "1", ttl_ms=5))
     apply(machine, 3, 1000, Command(Op.CLOCK))
@@ -76,7 +76,9 @@ def test_an_expiry_is_told_when_it_is_swept() -> None:
 
 
 @pytest.mark.parametrize("seed", range(scaled(12)))
-def test_replaying_changes_gives_the_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replaying_the_history_onto_an_earlier_state_gives_the_current_state(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rng = random.Random(seed)
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", rng.choice([1, 5, 100]))
     monkeypatch.setattr(history_module, "CHANGES_MAX", rng.choice([50, 200, 10**6]))
@@ -141,7 +143,7 @@ def _check(rng: random.Random, history: History, states: dict[int, dict[str, byt
         assert list(history.keys_between(start, index)) == between
 
 
-def test_a_read_ends_early_rather_than_sort_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_read_examines_a_limited_number_of_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 1)
     machine = KeyValue()
     for index in range(1, 100):
@@ -151,7 +153,7 @@ def test_a_read_ends_early_rather_than_sort_everything(monkeypatch: pytest.Monke
     assert machine.history.read(Place(3), "b", 5, 1) == ([], Place(5))
 
 
-def test_large_values_are_kept_within_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_of_large_values_is_trimmed_to_its_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 10_000_000)
     machine = KeyValue()
     for index in range(1, 50):
@@ -162,7 +164,7 @@ def test_large_values_are_kept_within_the_limit(monkeypatch: pytest.MonkeyPatch)
     assert not machine.history.reaches(Place(machine.history.oldest, 1))
 
 
-def test_what_is_retired_reaches_nothing() -> None:
+def test_retiring_a_state_machine_empties_its_history() -> None:
     machine = KeyValue()
     for index in range(1, 4000):
         apply(machine, index, 1, Command(Op.SET, "a", "1"))
@@ -172,7 +174,9 @@ def test_what_is_retired_reaches_nothing() -> None:
 
 
 @pytest.mark.parametrize(("value", "is_packed"), [("ü", True), (b"\xff", True), ("x" * 1000, False)])
-def test_small_changes_rest_packed_and_read_the_same(value: str | bytes, is_packed: bool) -> None:
+def test_closed_history_segments_of_small_changes_are_packed_and_read_the_same(
+    value: str | bytes, is_packed: bool
+) -> None:
     machine = KeyValue()
     for index in range(1, 4):
         sets = [Command(Op.SET, f"{index}/é{number}", value) for number in range(1000)]
@@ -183,7 +187,7 @@ def test_small_changes_rest_packed_and_read_the_same(value: str | bytes, is_pack
 
 @pytest.mark.parametrize(("share", "kept"), [(1, 41), (1 / 32, 1), (1 / 256, 0)])
 @pytest.mark.parametrize("entries", [50, 55])
-def test_a_checkpoint_has_its_groups_share_of_the_newest_changes(entries, share, kept):
+def test_a_checkpoint_keeps_the_newest_changes_up_to_its_groups_share_of_the_history(entries, share, kept):
     changes, record = History(), bytes(100_000)
     for index in range(1, entries + 1):
         changes.note("k", record)

@@ -87,7 +87,7 @@ class Ordered:
 
 @given(st.lists(STEPS, max_size=60))
 @settings(derandomize=True, max_examples=scaled(400), deadline=None)
-def test_any_script(steps: list[tuple[str, list[str]]]) -> None:
+def test_key_order_matches_a_sorted_list_after_random_operations(steps: list[tuple[str, list[str]]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_order, "CHUNK_KEYS", 4)
         patch.setattr(key_order, "WAITING_MAX", 5)
@@ -109,7 +109,7 @@ def test_any_script(steps: list[tuple[str, list[str]]]) -> None:
         assert ordered.read("", size=1000) == sorted(ordered.keys, key=str.encode), "as their UTF-8 bytes are"
 
 
-def test_chunks_stay_short_and_few_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunks_stay_short_and_few_under_random_additions_and_removals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
     monkeypatch.setattr(key_order, "RUN_KEYS", 2)
@@ -129,7 +129,9 @@ def test_chunks_stay_short_and_few_whatever_comes_and_goes(monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pages_between_writes_are_right_and_leave_few_parts(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_pages_read_between_writes_are_correct_and_leave_few_runs_per_chunk(
+    monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 128)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
     monkeypatch.setattr(key_order, "RUN_KEYS", 3)
@@ -148,7 +150,9 @@ def test_pages_between_writes_are_right_and_leave_few_parts(monkeypatch: pytest.
     assert max(map(len, ordered.order._ends)) <= 3, "chunks at rest are joined, but for a few names"
 
 
-def test_a_queue_of_keys_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_adding_at_the_end_and_removing_at_the_start_keeps_the_chunk_count_small(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """New ones at the end, old ones go at the beginning: as of jobs, or of times."""
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 16)
     monkeypatch.setattr(key_order, "WAITING_MAX", 16)
@@ -163,7 +167,7 @@ def test_a_queue_of_keys_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) 
     assert ordered.read("") == sorted(ordered.keys)
 
 
-def test_a_key_that_went_and_came_back_is_counted_once_where_its_chunk_is_divided(
+def test_a_removed_and_re_added_key_is_counted_once_when_its_chunk_is_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(key_order, "CHUNK_KEYS", 4)
@@ -193,7 +197,7 @@ def test_prefixes_that_are_cut_out_leave_no_chunks_behind() -> None:
     assert ordered.read("") == sorted(ordered.keys)
 
 
-def test_an_order_is_taken_apart_in_steps() -> None:
+def test_retiring_a_key_order_frees_it_in_several_steps() -> None:
     ordered = Ordered()
     for number in range(20_000):
         ordered.add(str(number))
@@ -215,7 +219,7 @@ def test_an_order_is_taken_apart_in_steps() -> None:
         ("é", "ê"),
     ],
 )
-def test_what_begins_with_a_prefix_lies_before_its_end(prefix: str, end: str | None) -> None:
+def test_every_key_with_a_prefix_sorts_before_end_of_that_prefix(prefix: str, end: str | None) -> None:
     assert end_of(prefix) == end
     for longer in (prefix, f"{prefix}\U0010ffff\U0010ffff"):
         assert end is None or prefix <= longer < end

@@ -46,7 +46,7 @@ def at() -> Story:
 CLOCK = Command(Op.CLOCK)
 
 
-def test_the_first_gets_it_and_the_others_in_the_order_of_coming(at: Story) -> None:
+def test_a_lock_goes_to_the_first_caller_and_then_to_waiters_in_arrival_order(at: Story) -> None:
     assert at(10, ask("a"), ask("b", wait_ms=500), ask("c", wait_ms=500)) == [
         (Code.OK, 1, True),
         (Code.LOCKED, 1, False),
@@ -62,7 +62,7 @@ def test_the_first_gets_it_and_the_others_in_the_order_of_coming(at: Story) -> N
     assert (at.standing(), at.machine.locks.count) == ([], 0)
 
 
-def test_two_holders_by_one_entry_have_two_tokens(at: Story) -> None:
+def test_two_grants_in_one_log_entry_get_different_tokens(at: Story) -> None:
     """The entry that ends the time of the first may already hold the release by the second."""
     at(10, ask("a", ttl_ms=100), ask("b", wait_ms=5000), ask("c", wait_ms=5000))
     at(500, unlock("jobs", "b"), ask("d", name="other"))
@@ -72,14 +72,14 @@ def test_two_holders_by_one_entry_have_two_tokens(at: Story) -> None:
     assert at.machine.locks.token == 5, "also ahead of the log's index"
 
 
-def test_whoever_no_longer_waits_is_passed_over(at: Story) -> None:
+def test_waiters_that_timed_out_or_withdrew_are_skipped(at: Story) -> None:
     at(10, ask("a", ttl_ms=1000), ask("b", wait_ms=300), ask("c", wait_ms=5000), ask("d", wait_ms=5000))
     at(20, unlock("jobs", "c"))
     at(1100, CLOCK)
     assert at.standing() == ["d"]
 
 
-def test_the_time_to_live_begins_with_the_grant(at: Story) -> None:
+def test_a_waiters_lock_ttl_starts_when_it_is_granted(at: Story) -> None:
     at(10, ask("a", ttl_ms=1000), ask("b", ttl_ms=700, wait_ms=5000))
     at(900, unlock("jobs", "a"))
     at(1590, CLOCK)
@@ -100,7 +100,7 @@ def test_a_lock_that_is_not_claimed_passes_on_after_five_seconds(at: Story, leve
     assert at.standing() == then
 
 
-def test_a_revoked_lock_lasts_as_long_as_its_holder_was_promised(at: Story) -> None:
+def test_a_revoked_lock_cannot_be_renewed_and_passes_on_only_when_its_ttl_ends(at: Story) -> None:
     at(10, ask("a", ttl_ms=1000), ask("b", wait_ms=5000))
     assert at(20, revoke_lock("jobs", None, at_once=False)) == [(Code.OK, 1, True)]
     assert at(1009, renew_lock("jobs", "a", 1000, 1), ask("a")) == [(Code.LOCK_LOST, 1, False)] * 2
@@ -108,7 +108,7 @@ def test_a_revoked_lock_lasts_as_long_as_its_holder_was_promised(at: Story) -> N
     assert at(1010, ask("b"))[0][0] is Code.OK
 
 
-def test_who_asks_again_keeps_the_place_or_the_lock(at: Story) -> None:
+def test_a_repeated_lock_request_keeps_the_queue_position_or_renews_the_lock(at: Story) -> None:
     at(10, ask("a"), ask("b", wait_ms=100), ask("c", wait_ms=5000))
     at(90, ask("b", wait_ms=3000))
     assert at.standing() == ["a", "b", "c"]
@@ -128,7 +128,7 @@ def test_a_lock_that_was_lost_is_not_renewed(at: Story) -> None:
     assert at(220, renew_lock("jobs", "a", 100, 1)) == [(Code.LOCK_LOST, 5, False)], "the same holder, another grant"
 
 
-def test_a_late_copy_of_a_request_changes_nothing(at: Story) -> None:
+def test_a_late_duplicate_of_a_lock_request_gets_its_first_result_and_changes_nothing(at: Story) -> None:
     first = lock("jobs", "a", 1000, command_id="i1")
     at(10, first)
     at(20, unlock("jobs", "a"))
@@ -136,7 +136,7 @@ def test_a_late_copy_of_a_request_changes_nothing(at: Story) -> None:
     assert at.standing() == []
 
 
-def test_the_log_hears_of_the_time_for_locks_too(at: Story) -> None:
+def test_the_next_expiry_time_includes_lock_expiries(at: Story) -> None:
     assert at.machine.next_expiry_ms() is None
     at(10, ask("a", ttl_ms=1000), Command(Op.SET, "k", "v", ttl_ms=100_000))
     due_ms = at.machine.next_expiry_ms()
@@ -146,7 +146,9 @@ def test_the_log_hears_of_the_time_for_locks_too(at: Story) -> None:
     assert (at.machine.next_expiry_ms() or 0) > 100_000
 
 
-def test_limits(at: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_limits_on_waiters_claims_and_argument_sizes_are_enforced(
+    at: Story, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(locks, "WAITING_MAX", 2)
     monkeypatch.setattr(locks, "CLAIMS_MAX", 4)
     at(10, ask("a"), ask("b", wait_ms=50), ask("c", wait_ms=500))
@@ -168,13 +170,15 @@ def test_limits(at: Story, monkeypatch: pytest.MonkeyPatch) -> None:
         lock("jobs", "a", 0)
 
 
-def test_bytes_that_are_no_claim_end_the_process(at: Story) -> None:
+def test_a_lock_command_with_a_corrupt_payload_is_a_fatal_error(at: Story) -> None:
     for command in (Command(Op.LOCK, "jobs", b"x"), Command(Op.LOCK, "jobs", "x"), Command(Op.UNLOCK, "jobs", b"x")):
         with pytest.raises(FatalError, match="corrupted"):
             at(10, command)
 
 
-def test_who_follows_the_grants_misses_none(at: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_grants_since_returns_all_later_grants_or_none_if_some_were_dropped(
+    at: Story, monkeypatch: pytest.MonkeyPatch
+) -> None:
     table = at.machine.locks
     assert table.grants_since(0) == []
     for number in range(3):
@@ -188,7 +192,7 @@ def test_who_follows_the_grants_misses_none(at: Story, monkeypatch: pytest.Monke
     assert len(table.grants_since(3) or ()) == locks.GRANTS_KEPT
 
 
-def test_pages_of_locks(at: Story) -> None:
+def test_a_lock_page_is_sorted_filtered_by_prefix_and_omits_expired_locks(at: Story) -> None:
     at(10, *[ask("a", name=name) for name in ("b/2", "a", "b/1", "c", "b/3")], ask("z", ttl_ms=5, name="b/0"))
     at(20, CLOCK)
     page = at.machine.locks.page("b/", "b/1", 1, at.machine.clock_ms)
@@ -196,7 +200,7 @@ def test_pages_of_locks(at: Story) -> None:
     assert [name for name, _ in at.machine.locks.page("b/", "", 9, at.machine.clock_ms)] == ["b/1", "b/2", "b/3"]
 
 
-def test_a_state_without_locks_is_the_one_that_older_versions_have(at: Story) -> None:
+def test_a_state_without_locks_has_no_lock_digest_or_lock_blocks(at: Story) -> None:
     at(10, Command(Op.SET, "k", "v"))
     assert at.machine.locks.digest == 0
     assert not any(isinstance(blocks.decode(block), blocks.LocksBlock) for block in at.machine.freeze())
@@ -299,7 +303,9 @@ STEPS = st.lists(st.tuples(st.sampled_from([0, 0, 1, 30, 64, 200]), st.lists(COM
 
 @given(STEPS, st.integers(0, 40), st.sampled_from([features.JOURNAL, features.REVOCABLE_LOCKS]))
 @settings(derandomize=True, max_examples=scaled(400), deadline=None)
-def test_any_script(steps: list[tuple[int, list[Command]]], load_at: int, level: int) -> None:
+def test_random_lock_operations_match_a_reference_model_and_a_snapshot_restored_replica(
+    steps: list[tuple[int, list[Command]]], load_at: int, level: int
+) -> None:
     """One machine applies everything; another one begins with its snapshot, which is read after it went on."""
     machine, twin, now = KeyValue(), Twin(5000 if level == features.REVOCABLE_LOCKS else float("inf")), 1000
     machine.apply(1, encode_batch(Batch(now, [Command(Op.SET, features.KEY, str(level))])))
@@ -329,7 +335,9 @@ def live(machine: KeyValue, now: int) -> dict[str, tuple[int, str, int, list[str
     }
 
 
-def test_blocks_of_locks_are_small(at: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_locks_are_saved_in_small_snapshot_blocks_and_the_token_counter_survives(
+    at: Story, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(blocks, "BLOCK_ITEMS", 3)
     at(10, *[ask("a", name=f"n{number}") for number in range(5)])
     at(10, *[ask(id, name="n3", wait_ms=100) for id in "bcdef"])

@@ -34,42 +34,42 @@ class Node:
         return time_ms
 
 
-def test_a_new_clusters_time_begins_at_the_wall_clock_and_leaves_it_there() -> None:
+def test_a_new_clusters_log_time_starts_at_the_wall_clock_and_ignores_later_jumps() -> None:
     node = Node()
     assert node.writes(500.0) == WALL_MS
     assert node.writes(501.5, wall_ms=WALL_MS + HOUR_MS) == WALL_MS + 1500
     assert node.writes(502.0, wall_ms=WALL_MS - HOUR_MS) == WALL_MS + 2000
 
 
-def test_what_entries_take_is_not_lost() -> None:
+def test_log_time_does_not_fall_behind_by_the_commit_latency() -> None:
     node = Node()
     for number in range(1000):
         assert node.writes(number * 0.25, applied_after_s=0.2) == WALL_MS + number * 250
 
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, -HOUR_MS, 30 * 365 * 24 * HOUR_MS])
-def test_a_new_leader_goes_on_from_the_former_ones_time_whatever_the_wall_says(ahead_ms: int) -> None:
+def test_a_new_leader_continues_the_former_leaders_log_time_regardless_of_the_wall_clock(ahead_ms: int) -> None:
     node = Node()
     node.hears(WALL_MS + ahead_ms, 10.0)
     node.hears(WALL_MS + ahead_ms + 5000, 15.0)
     assert node.writes(17.0) == WALL_MS + ahead_ms + 7000
 
 
-def test_time_rests_while_nobody_measures_it() -> None:
+def test_log_time_does_not_advance_while_the_cluster_is_down() -> None:
     # A restart: the state comes from the disk, and the monotonic clock may begin anew.
     node = Node(state_ms=WALL_MS, index=77)
     node.clock.follow(77, WALL_MS, 3.0, leads=False)
     assert node.writes(4.0, wall_ms=WALL_MS + HOUR_MS) == WALL_MS + 1000
 
 
-def test_a_log_that_is_read_late_makes_time_late_and_never_early() -> None:
+def test_applying_the_log_late_delays_log_time_and_never_advances_it() -> None:
     node = Node()
     for second in range(60):
         node.hears(WALL_MS + second * 1000, 100.0)
     assert node.writes(100.0) == WALL_MS + 59_000
 
 
-def test_a_former_leaders_last_entries_may_be_applied_under_the_next_one() -> None:
+def test_log_time_jumps_ahead_if_a_former_leaders_later_entries_are_applied() -> None:
     node = Node()
     node.hears(WALL_MS, 10.0)
     assert node.writes(10.1) == WALL_MS + 100
@@ -78,21 +78,21 @@ def test_a_former_leaders_last_entries_may_be_applied_under_the_next_one() -> No
     assert node.writes(10.3) == WALL_MS + 900
 
 
-def test_a_released_leader_whose_wall_clock_was_set_back_stops_the_states_clock_and_no_more() -> None:
+def test_an_old_version_leaders_wall_clock_going_back_does_not_turn_log_time_back() -> None:
     node = Node()
     node.hears(WALL_MS, 10.0)
     node.hears(WALL_MS - HOUR_MS, 40.0)
     assert node.writes(41.0) == WALL_MS + 1000
 
 
-def test_who_led_before_and_heard_nothing_new_has_measured_all_the_time() -> None:
+def test_a_reelected_leader_that_saw_no_new_entries_counts_all_elapsed_time() -> None:
     node = Node()
     node.writes(10.0)
     node.clock.follow(node.index, node.state_ms, 20.0, leads=False)
     assert node.writes(30.0) == WALL_MS + 20_000
 
 
-def test_led_time_never_runs_backwards_or_faster_than_time() -> None:
+def test_led_time_never_runs_backwards_or_faster_than_real_time() -> None:
     rng, now, before = random.Random(1), 0.0, 0.0
     led = LedTime(now)
     for _ in range(2000):
@@ -109,5 +109,7 @@ def test_led_time_never_runs_backwards_or_faster_than_time() -> None:
     [(10.0, 10.25, 2.749, 0.25), (30.0, 30.5, 2.499, 20.5), (10.0, 16.0, 0.0, 2.999)],
     ids=["at once", "after a wait", "after a pause that outlasts the lock"],
 )
-def test_a_promise_counts_from_the_entry_however_late_the_answer_is(submitted_at, now, ttl_s, waited_s) -> None:
+def test_a_reported_lock_ttl_counts_from_the_log_entry_however_late_the_reply_is(
+    submitted_at, now, ttl_s, waited_s
+) -> None:
     assert promise(3000, arrived_at=10.0, submitted_at=submitted_at, now=now) == (ttl_s, waited_s)

@@ -107,7 +107,7 @@ LIMITS = [
 
 @given(st.lists(STEPS, max_size=40))
 @settings(derandomize=True, max_examples=scaled(500), deadline=None)
-def test_any_script(steps: list[Batch | Query | str]) -> None:
+def test_pages_match_a_sorted_dict_after_random_operations(steps: list[Batch | Query | str]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         for module, name, limit in LIMITS:
             patch.setattr(module, name, limit)
@@ -173,7 +173,7 @@ def test_a_page_ends_at_each_of_its_limits(monkeypatch: pytest.MonkeyPatch) -> N
     assert [len(page.rows) for page in read_pages(machine, Query("k", "", 4, False))] == [1] * 9
 
 
-def test_a_page_of_expired_keys_ends_early_and_says_where_to_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_of_expired_keys_ends_early_and_returns_where_to_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "PAGE_NAMES_MAX", 10)
     monkeypatch.setattr(state_machine, "SWEEP_ROWS_MAX", 0)
     machine = KeyValue()
@@ -186,7 +186,7 @@ def test_a_page_of_expired_keys_ends_early_and_says_where_to_go_on(monkeypatch: 
     ]
 
 
-def test_a_hold_that_has_noted_too_much_is_lost_and_costs_writes_nothing_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_view_over_its_memory_limit_is_lost_and_stops_tracking_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 1000)
     machine = KeyValue()
     apply(machine, *(put(f"k{number}") for number in range(20)))
@@ -200,7 +200,7 @@ def test_a_hold_that_has_noted_too_much_is_lost_and_costs_writes_nothing_more(mo
     assert machine._rows.views == []
 
 
-def test_a_hold_is_lost_with_the_state_that_it_belongs_to() -> None:
+def test_a_read_view_is_lost_when_its_state_machine_is_retired() -> None:
     machine = KeyValue()
     apply(machine, put("k"))
     hold = machine.open_view()
@@ -208,7 +208,7 @@ def test_a_hold_is_lost_with_the_state_that_it_belongs_to() -> None:
     assert hold.is_lost
 
 
-def test_a_hold_is_taken_apart_in_steps() -> None:
+def test_closing_a_large_read_view_frees_it_in_several_steps() -> None:
     machine = KeyValue()
     names = [f"k{number}" for number in range(2000)]
     for _ in range(3):
@@ -220,7 +220,7 @@ def test_a_hold_is_taken_apart_in_steps() -> None:
     assert sum(1 for _ in machine.close_view(hold)) >= 3
 
 
-def test_keys_alone_are_read_without_their_values() -> None:
+def test_a_keys_only_page_omits_the_values() -> None:
     machine = KeyValue()
     apply(machine, put("a", "x" * 10_000), put("b", ttl_ms=5))
     assert machine.page(Query("", "", 9, True)).rows == [("a", Row("", 1)), ("b", Row("", 1, 5))]

@@ -12,12 +12,12 @@ from dkv.kv.properties import PROPERTIES
 from dkv.kv.transactions import Transaction, command_of
 
 
-def test_each_op_has_a_row_with_a_level_that_exists():
+def test_every_op_has_a_properties_row_with_a_valid_feature_level():
     assert list(PROPERTIES) == list(Op)
     assert all(features.FIRST <= row.level <= features.LATEST for row in PROPERTIES.values())
 
 
-def test_an_op_that_no_release_knows_waits_for_a_level_that_none_speaks():
+def test_no_op_is_added_to_an_already_released_feature_level():
     released = {1: [0, 1, 2, 3, 10], 2: [4, 5, 6, 7, 8, 9], 5: [11]}
     assert {level: [op for op in Op if PROPERTIES[op].level == level] for level in range(1, 7)} == {
         **released,
@@ -39,7 +39,7 @@ def test_an_op_that_no_release_knows_waits_for_a_level_that_none_speaks():
         (command_of(Transaction([], [], [Command(Op.SET_KEEPING_TTL, "k")])), 7),
     ],
 )
-def test_the_level_that_a_command_needs(command, level):
+def test_needed_by_returns_the_feature_level_that_a_command_requires(command, level):
     assert features.needed_by(command) == level
 
 
@@ -55,7 +55,7 @@ def ordered_ops(source: str) -> list[int]:
 
 
 @pytest.mark.slow
-def test_no_code_classifies_ops_by_their_order():
+def test_no_code_compares_ops_by_their_numeric_order():
     assert ordered_ops("command.op is GET\ncommand.op < GET\nLOCK <= op") == [2, 3]
     root = Path(dkv.__file__).parent
     paths = [path for part in ("api", "backup", "kv", "sharding", "store") for path in (root / part).rglob("*.py")]

@@ -25,7 +25,9 @@ def apply(machine, *commands, time_ms=1):
         (BOOKS, PLAIN, "repeated", "applied"),
     ],
 )
-def test_two_ids(first, second, same_command, other_command, between):
+def test_a_second_command_is_applied_deduplicated_or_refused_by_its_scoped_id(
+    first, second, same_command, other_command, between
+):
     for value, wanted in (("1", same_command), ("2", other_command)):
         machine, commands = KeyValue(), [Command(Op.SET, "k", "1", id=first), Command(Op.SET, "k", value, id=second)]
         if between != "nothing":
@@ -37,14 +39,14 @@ def test_two_ids(first, second, same_command, other_command, between):
         assert machine.digest() == machine.recompute_digest()
 
 
-def test_a_token_is_forgotten_with_its_last_id():
+def test_a_tokens_id_scope_is_dropped_when_its_last_id_expires():
     machine = KeyValue()
     apply(machine, Command(Op.SET, "k", "1", id=BOOKS), Command(Op.SET, "k", "1", id=("books", "another")))
     apply(machine, Command(Op.SET, "k", "1", id=TOYS), time_ms=ID_AGE_MS_MAX + 1)
     assert machine._answered._scopes == {"toys": 1}
 
 
-def test_the_name_counts_for_the_size_of_an_entry():
+def test_a_commands_size_estimate_includes_the_token_name_in_its_id():
     command = Command(Op.SET, "k" * 300, "v" * 70_000, 2**53, 2**41, ("n" * 128, "é" * 128))
     added = len(encode_batch(Batch(0, [command]))) - len(encode_batch(Batch(0, [])))
     assert added <= size_bytes(command) < added + 16

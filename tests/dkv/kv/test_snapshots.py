@@ -114,7 +114,7 @@ def live_rows(machine: KeyValue) -> dict[str, object]:
 
 @given(st.lists(STEPS, max_size=40))
 @settings(derandomize=True, max_examples=400, deadline=None)
-def test_any_script(steps: list[Batch | str | int]) -> None:
+def test_snapshots_match_a_reference_model_under_random_concurrent_writes(steps: list[Batch | str | int]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         for module, name, limit in LIMITS:
             patch.setattr(module, name, limit)
@@ -170,12 +170,12 @@ def filled(count: int, ids: int = 0) -> KeyValue:
     return machine
 
 
-def test_an_empty_state() -> None:
+def test_an_empty_state_round_trips_through_a_snapshot() -> None:
     loaded = KeyValue.load(KeyValue().freeze())
     assert (loaded.count, loaded.digest()) == (0, KeyValue().digest())
 
 
-def test_blocks_are_small_and_a_large_value_stands_alone() -> None:
+def test_snapshot_blocks_are_small_and_a_large_value_gets_its_own_block() -> None:
     machine = filled(9000, ids=9000)
     machine.apply(2, encode_batch(Batch(6, [Command(Op.SET, "large", "é" * 500_000)])))
     taken = list(machine.freeze())
@@ -196,7 +196,7 @@ def test_rows_of_any_size_make_blocks_of_bounded_size() -> None:
     assert KeyValue.load(iter(taken)).digest() == machine.digest()
 
 
-def test_a_state_whose_rows_were_hashed_by_blake2_loads_and_is_vouched_for_by_its_digest() -> None:
+def test_a_snapshot_with_legacy_blake2_row_hashes_loads_and_its_digest_is_verified() -> None:
     expected = filled(1200, ids=300)
     total, taken = 0, []
     for data in expected.freeze():
@@ -217,7 +217,7 @@ def test_a_state_whose_rows_were_hashed_by_blake2_loads_and_is_vouched_for_by_it
         KeyValue.load(iter([*taken[:1], *taken[2:]]))
 
 
-def test_one_snapshot_at_a_time_and_dropping_it_is_enough() -> None:
+def test_a_second_snapshot_is_refused_until_the_first_is_dropped() -> None:
     machine = filled(10)
     frozen = machine.freeze()
     with pytest.raises(AssertionError, match="being frozen already"):
@@ -227,7 +227,7 @@ def test_one_snapshot_at_a_time_and_dropping_it_is_enough() -> None:
     assert KeyValue.load(machine.freeze()).count == 10
 
 
-def test_long_transactions_do_not_keep_the_tables_from_catching_up() -> None:
+def test_the_snapshot_overlay_is_merged_even_while_large_transactions_are_applied() -> None:
     machine, changes = filled(10), []
     frozen = machine.freeze()
     for index in range(2, 8):
@@ -238,7 +238,7 @@ def test_long_transactions_do_not_keep_the_tables_from_catching_up() -> None:
     assert (changes[0], changes[-1]) == (1000, 0)
 
 
-def test_tables_stand_still_under_a_snapshot_and_are_brought_up_to_date_after_it() -> None:
+def test_tables_are_not_modified_during_a_snapshot_and_are_updated_afterwards() -> None:
     """Copying each table at the first write under a snapshot kept a node busy for 60 to 76 ms."""
     machine = filled(5000)
     before = [table.copy() for table in machine._rows._tables]
@@ -258,7 +258,7 @@ def test_tables_stand_still_under_a_snapshot_and_are_brought_up_to_date_after_it
     assert sum(map(len, machine._rows._tables)) == 6999
 
 
-def test_a_snapshot_of_a_row_that_is_not_what_its_hash_says_does_not_end() -> None:
+def test_a_snapshot_fails_if_a_row_does_not_match_its_hash() -> None:
     machine = filled(2000)
     frozen = machine.freeze()
     table = next(table for table in machine._rows._tables if table)
@@ -267,7 +267,7 @@ def test_a_snapshot_of_a_row_that_is_not_what_its_hash_says_does_not_end() -> No
         list(frozen)
 
 
-def test_what_was_written_under_a_snapshot_is_merged_in_steps_before_the_next_one(
+def test_writes_made_during_a_snapshot_are_merged_in_steps_before_the_next_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Merged all at once after a million keys, it kept three nodes silent for 0.7 s, and their leader stepped down."""
@@ -291,7 +291,9 @@ def test_blocks_hold_a_bounded_number_of_rows_and_groups() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_everything_may_change_while_tables_are_half_written(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_is_unaffected_by_writes_applied_while_it_is_being_written(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(blocks, "BLOCK_ITEMS", 3)
     monkeypatch.setattr(rows, "TABLES", 15)
     rng = random.Random(seed)
@@ -331,13 +333,13 @@ def test_everything_may_change_while_tables_are_half_written(seed: int, monkeypa
         ),
     ],
 )
-def test_blocks_that_are_not_a_whole_state_do_not_load(spoil, says: str) -> None:  # type: ignore[no-untyped-def]
+def test_loading_incomplete_or_corrupt_snapshot_blocks_raises_bad_blocks(spoil, says: str) -> None:  # type: ignore[no-untyped-def]
     taken = list(filled(4000, ids=100).freeze())
     with pytest.raises(BadBlocks, match=says):
         KeyValue.load(iter(spoil(taken)))
 
 
-def test_retiring_goes_by_small_steps_and_leaves_a_running_snapshot_alone() -> None:
+def test_retiring_a_state_takes_small_steps_and_does_not_affect_a_running_snapshot() -> None:
     machine = filled(9000, ids=3000)
     digest = machine.digest()
     frozen = machine.freeze()

@@ -62,7 +62,9 @@ OLD = Row("old", 1)
         (True, Command(Op.CLOCK), Result(OK, 0, False), OLD),
     ],
 )
-def test_one_command(exists: bool, command: Command, result: Result, row: Row | None) -> None:
+def test_each_command_gives_the_expected_result_and_row_for_present_and_absent_keys(
+    exists: bool, command: Command, result: Result, row: Row | None
+) -> None:
     machine = KeyValue()
     apply(machine, set_("k" if exists else "other", "old"), time_ms=100)
     assert apply(machine, command) == [result]
@@ -84,7 +86,7 @@ def test_commands_of_a_batch_see_the_earlier_ones() -> None:
     assert machine.count == machine.size_bytes == 0
 
 
-def test_system_keys_are_apart() -> None:
+def test_system_keys_are_in_the_digest_but_not_in_the_key_count() -> None:
     machine = KeyValue()
     before = machine.digest()
     apply(machine, set_("\x00member/n1", "host"), set_("k"))
@@ -128,7 +130,7 @@ def test_an_expired_key_is_absent_whether_removed_or_not(command: Command, resul
     assert machine.count == (result.code is OK)
 
 
-def test_a_key_lives_until_its_last_millisecond() -> None:
+def test_a_key_exists_until_its_expiry_and_a_new_set_replaces_or_clears_its_ttl() -> None:
     machine = KeyValue()
     apply(machine, set_("k", ttl_ms=10), time_ms=100)
     assert apply(machine, get("k"), time_ms=109)[0].code is OK
@@ -140,7 +142,7 @@ def test_a_key_lives_until_its_last_millisecond() -> None:
     assert machine.get("k") == Row("for ever", 4)
 
 
-def test_removal_is_bounded_and_the_timer_asks_for_more() -> None:
+def test_expired_keys_are_swept_in_bounded_steps_until_none_remain() -> None:
     machine = KeyValue()
     rows = 2 * SWEEP_ROWS_MAX + 1
     apply(machine, *(set_(f"k{number}", ttl_ms=10) for number in range(rows)))
@@ -164,7 +166,7 @@ def test_a_repeated_id_gets_the_first_answer_and_has_no_effect() -> None:
     assert machine.ids_count == 2
 
 
-def test_a_failure_is_an_answer_too() -> None:
+def test_a_repeated_id_gets_its_original_cas_mismatch() -> None:
     machine = KeyValue()
     apply(machine, set_("k"))
     assert apply(machine, set_("k", "2", cas=9, id="a")) == [Result(MISMATCH, 1, True)]
@@ -172,7 +174,7 @@ def test_a_failure_is_an_answer_too() -> None:
     assert apply(machine, set_("k", "2", cas=9, id="a")) == [Result(MISMATCH, 1, True)]
 
 
-def test_an_id_repeated_within_one_batch() -> None:
+def test_an_id_repeated_within_one_batch_is_deduplicated_or_refused() -> None:
     machine = KeyValue()
     results = apply(machine, set_("k", "1", id="a"), set_("k", "1", id="a"), set_("k", "2", id="a"))
     assert results == [Result(OK, 1, False), Result(OK, 1, False), Result(REUSED, 0, False)]
@@ -187,7 +189,7 @@ def test_another_command_under_a_known_id_is_refused() -> None:
     assert apply(machine, set_("k", "1", id="a")) == [Result(OK, 1, False)]
 
 
-def test_a_get_with_an_id_is_answered_by_the_revision_that_it_first_read() -> None:
+def test_a_repeated_get_with_an_id_returns_its_first_revision_and_no_newer_value() -> None:
     machine = KeyValue()
     gets = [get(key, id=key) for key in ("kept", "changed", "missing")]
     apply(machine, set_("kept", "1"), set_("changed", "1"))
@@ -204,7 +206,7 @@ def test_the_table_of_ids_keeps_no_value_that_was_read() -> None:
     assert machine.ids.size_bytes < 100
 
 
-def test_ids_are_forgotten_by_number_oldest_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_ids_are_forgotten_when_the_id_table_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "IDS_MAX", 3)
     machine = KeyValue()
     for id in "abcd":
@@ -239,14 +241,14 @@ def test_a_corrupted_payload_ends_the_process_and_changes_nothing() -> None:
     assert (machine.digest(), machine.applied_index) == (before, 1)
 
 
-def test_an_entry_is_applied_once() -> None:
+def test_applying_the_same_log_index_twice_fails_an_assertion() -> None:
     machine = KeyValue()
     machine.apply(5, encode_batch(Batch(0, [])))
     with pytest.raises(AssertionError, match="entry 5 comes after 5"):
         machine.apply(5, encode_batch(Batch(0, [])))
 
 
-def test_size_follows_the_rows() -> None:
+def test_size_bytes_tracks_the_current_size_of_the_rows() -> None:
     machine = KeyValue()
     apply(machine, set_("k", "x" * 1000))
     assert 1001 < machine.size_bytes < 1030

@@ -26,7 +26,7 @@ ROUNDS = {
         pytest.param("cddddc", "------", id="old evidence"),
     ],
 )
-def test_a_round_of_pings_each_second(rounds, verdicts):
+def test_each_sequence_of_ping_results_gives_the_expected_link_cut_verdicts(rounds, verdicts):
     detector = CutDetector()
     found = ""
     for now, letter in enumerate(rounds):

@@ -15,6 +15,8 @@ from dkv.leadership.low_disk import Tenure
         pytest.param([(60.0, False), (61.0, False), (65.9, False), (66.0, False)], [61.0, 66.0], id="in vain"),
     ],
 )
-def test_when_a_leader_looks_for_a_successor(looks: list[tuple[float, bool]], asked: list[float]) -> None:
+def test_a_leader_with_a_nearly_full_disk_seeks_a_successor_at_the_expected_times(
+    looks: list[tuple[float, bool]], asked: list[float]
+) -> None:
     tenure = Tenure(0.0)
     assert [now for now, has_room in looks if tenure.is_over(now, has_room=has_room)] == asked

@@ -50,12 +50,12 @@ QUICK = delays()
         *("no quick majority", "older versions", "one older version", "cut off"),
     ],
 )
-def test_a_node_is_compared_with_the_best_peer(nodes, expected):
+def test_slowness_and_its_cause_are_found_by_comparison_with_the_fastest_peer(nodes, expected):
     found = compare("a", VOTERS, VOTERS, nodes)
     assert (found and (found.cause, found.peer)) == expected
 
 
-def test_a_busy_event_loop_is_neither_a_slow_network_nor_a_missing_processor():
+def test_a_busy_event_loop_is_not_mistaken_for_a_slow_network_or_cpu_starvation():
     busy = Samples([0.001], [cpu_wait_s(0.05, 0.09, 0.15)], [0.05], {"b": [0.08, 0.06], "c": [0.07, 0.09]})
     assert compare("a", VOTERS, VOTERS, {"a": busy.typical(), "b": QUICK, "c": QUICK}) is None
 
@@ -84,7 +84,7 @@ class Node:
         self.detector.observe(samples, VOTERS, self.now, is_loaded=self.is_loaded)
 
 
-def test_a_flooded_node_hands_over_only_if_it_stays_slow():
+def test_a_leader_under_heavy_load_hands_over_only_if_it_stays_slow():
     node = Node()
     node.is_loaded = True
     for _ in range(20):
@@ -92,7 +92,7 @@ def test_a_flooded_node_hands_over_only_if_it_stays_slow():
     assert node.lead(6, flush_s=0.09)
 
 
-def test_short_stalls_cause_nothing_and_attempts_are_spaced():
+def test_short_stalls_cause_no_handover_and_handover_attempts_are_spaced_out():
     node = Node()
     for _ in range(20):
         assert node.lead(0.4, flush_s=0.2) == node.lead(0.3) == []
@@ -100,7 +100,7 @@ def test_short_stalls_cause_nothing_and_attempts_are_spaced():
     assert second - first >= TRANSFER_INTERVAL_S
 
 
-def test_a_successor_has_room_and_has_caught_up():
+def test_a_slow_leader_hands_over_only_to_a_peer_that_can_lead_and_has_caught_up():
     node = Node()
     assert node.lead(2, flush_s=0.2, caught_up=()) == []
     node.can_lead = False
@@ -115,7 +115,7 @@ def test_a_handover_that_did_not_help_is_not_repeated_unless_things_get_worse():
     assert node.lead(1, wait_s=0.2)
 
 
-def test_an_operators_choice_of_a_slow_node_stands_for_a_while():
+def test_a_slow_node_chosen_by_an_operator_stays_leader_for_a_while():
     node = Node()
     for _ in range(10):
         node.follow(flush_s=0.2)
@@ -124,13 +124,13 @@ def test_an_operators_choice_of_a_slow_node_stands_for_a_while():
     assert node.lead(2, flush_s=0.2)
 
 
-def test_a_chosen_node_that_turns_slow_later_hands_over():
+def test_an_operator_chosen_leader_that_becomes_slow_later_hands_over():
     node = Node()
     node.detector.receive("b", Chosen(), node.now)
     assert node.lead(1, flush_s=0.2)
 
 
-def test_the_balancer_avoids_a_node_for_longer_after_each_relapse():
+def test_the_balancer_avoids_a_node_for_longer_each_time_it_becomes_slow_again():
     node = Node()
     for avoided_s in (HOLD_S, 2 * HOLD_S):
         assert node.lead(1, flush_s=0.2)
@@ -153,7 +153,7 @@ def test_the_balancer_avoids_a_node_for_longer_after_each_relapse():
         ([2, 2, 0.3, 2, 2], False),
     ],
 )
-def test_a_disk_is_slow_by_its_quickest_its_median_or_one_long_commit(durations_ms, is_slow):
+def test_a_disk_counts_as_slow_by_its_minimum_its_median_or_one_very_long_commit(durations_ms, is_slow):
     times = FlushTimes()
     for duration_ms in durations_ms:
         times.record(duration_ms / 1000, 0.0)
@@ -219,16 +219,16 @@ def inquiries(own, peers, *, leads):
         pytest.param(delays(b=80, c=80), QUICK, True, (21, 21, Cause.NETWORK), id="slow links"),
     ],
 )
-def test_how_often_a_node_asks_and_pings(own, peers, leads, expected):
+def test_report_request_and_ping_frequency_depends_on_role_and_measured_delays(own, peers, leads, expected):
     assert inquiries(own, peers, leads=leads) == expected
 
 
-def test_a_follower_asks_only_its_neighbours():
+def test_a_follower_requests_reports_only_from_the_next_voters_in_name_order():
     assert neighbours("f", "gfedcba") == ["g", "a", "b", "c"]
     assert neighbours("b", VOTERS) == ["c", "a"]
 
 
-def test_reports_pass_to_and_from_versions_that_always_measure():
+def test_delay_reports_are_wire_compatible_with_older_versions():
     fields = [("delays", Delays), ("can_lead", bool), ("asks", bool)]
     older = msgspec.defstruct("Older", fields, array_like=True, tag=1)
     received = msgspec.msgpack.decode(msgspec.msgpack.encode(Report(QUICK, True, True, False)), type=older)
@@ -239,7 +239,7 @@ def test_reports_pass_to_and_from_versions_that_always_measure():
     ("flush_s", "trip_s", "has_queue", "cause"),
     [(0.001, 0.2, False, Cause.NETWORK), (0.001, 0.2, True, None), (0.2, 0.001, True, Cause.DISK)],
 )
-def test_a_leaders_own_queue_excuses_only_its_round_trips(flush_s, trip_s, has_queue, cause):
+def test_a_leaders_own_send_queue_excuses_slow_round_trips_but_not_a_slow_disk(flush_s, trip_s, has_queue, cause):
     detector = SlownessDetector("a", 0.0)
     for tenth in range(20):
         detector.receive("b", Report(QUICK, can_lead=True, asks=False), tenth / 10)

@@ -10,7 +10,7 @@ from tests.dkv.resolver import resolve_by
 
 
 @pytest.mark.asyncio
-async def test_an_address_that_never_answers_is_overtaken() -> None:
+async def test_dialling_tries_a_hosts_next_address_while_the_first_does_not_answer() -> None:
     reached: list[str] = []
 
     class Caller(asyncio.Protocol):

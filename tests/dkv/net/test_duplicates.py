@@ -18,7 +18,7 @@ async def until(fact):
 
 
 @pytest.mark.slow
-async def test_a_duplicate_is_refused_and_reported(net):
+async def test_a_second_process_with_a_members_identity_is_refused_and_reported(net):
     node = await net.node("a", options=FAST)
     original = await net.node("b")
     clone = await net.node("b")
@@ -30,7 +30,7 @@ async def test_a_duplicate_is_refused_and_reported(net):
     assert clone.events == []
 
 
-async def test_a_duplicate_that_came_first_is_disconnected(net):
+async def test_a_duplicate_that_connected_first_is_disconnected_once_the_original_is_known(net):
     node = await net.node("a")
     original = await net.node("b")
     clone = await net.node("b")

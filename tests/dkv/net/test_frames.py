@@ -24,7 +24,7 @@ def decode_in(chunks: list[bytes]) -> list[tuple[int, bytes]]:
     return [frame for chunk in chunks for frame in decoder.feed(chunk)]
 
 
-def test_bytes_of_a_frame() -> None:
+def test_a_frame_is_encoded_as_length_checksum_type_and_body() -> None:
     body = b"hello"
     expected = struct.pack(">III", 5, crc32(struct.pack(">I", 7) + body), 7) + body
     assert encode([(7, body)]) == expected
@@ -35,21 +35,23 @@ def test_bytes_of_a_frame() -> None:
     [[], [(0, b"")], [(1, b"a"), (2, b""), (LINK_GROUP, b"c" * 1000)], [(1, bytes(BODY_BYTES_MAX))]],
     ids=["none", "empty", "several", "largest"],
 )
-def test_round_trip(frames: list[tuple[int, bytes]]) -> None:
+def test_frames_round_trip_and_leave_nothing_buffered(frames: list[tuple[int, bytes]]) -> None:
     decoder = FrameDecoder()
     assert decoder.feed(encode(frames)) == frames
     assert sum(map(len, decoder._tail)) == 0
 
 
 @given(FRAMES, st.lists(st.integers(0, 600)))
-def test_any_cutting_gives_the_same_frames(frames: list[tuple[int, bytes]], places: list[int]) -> None:
+def test_frames_decode_the_same_however_the_bytes_are_split(frames: list[tuple[int, bytes]], places: list[int]) -> None:
     data = encode(frames)
     assert decode_in(cut(data, [place % (len(data) + 1) for place in places])) == frames
     assert decode_in([bytes([byte]) for byte in data]) == frames
 
 
 @given(FRAMES, st.data())
-def test_a_prefix_gives_a_prefix(frames: list[tuple[int, bytes]], draw: st.DataObject) -> None:
+def test_partial_input_yields_its_complete_frames_and_buffers_the_rest(
+    frames: list[tuple[int, bytes]], draw: st.DataObject
+) -> None:
     data = encode(frames)
     length = draw.draw(st.integers(0, len(data)))
     decoder = FrameDecoder()
@@ -76,7 +78,7 @@ def test_a_flipped_bit_never_gives_another_frame(frames: list[tuple[int, bytes]]
 
 
 @pytest.mark.parametrize("length", [BODY_BYTES_MAX + 1, 2**31, 2**32 - 1])
-def test_a_length_beyond_the_limit_is_refused_with_its_header(length: int) -> None:
+def test_a_frame_length_over_the_limit_is_refused_as_soon_as_the_header_arrives(length: int) -> None:
     decoder = FrameDecoder()
     with pytest.raises(FrameError, match=f"claims {length} bytes"):
         decoder.feed(struct.pack(">III", length, 0, 1))
@@ -94,7 +96,7 @@ def test_a_wrong_length_is_found_by_the_checksum(lie: int) -> None:
 @pytest.mark.parametrize(
     "garbage", [b"\0" * 100, b"\xff" * 100, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x80\x04\x95" * 9]
 )
-def test_garbage_is_refused_and_nothing_after_it_is_believed(garbage: bytes) -> None:
+def test_the_decoder_refuses_garbage_and_all_input_after_it(garbage: bytes) -> None:
     decoder = FrameDecoder()
     with pytest.raises(FrameError):
         decoder.feed(garbage)
@@ -103,7 +105,7 @@ def test_garbage_is_refused_and_nothing_after_it_is_believed(garbage: bytes) -> 
     assert sum(map(len, decoder._tail)) == 0
 
 
-def test_no_more_than_a_frame_is_kept() -> None:
+def test_the_decoder_buffers_at_most_one_frame() -> None:
     decoder = FrameDecoder()
     data = encode([(1, bytes(BODY_BYTES_MAX))])
     for start in range(0, len(data) - 1, 65536):
@@ -113,7 +115,7 @@ def test_no_more_than_a_frame_is_kept() -> None:
     assert sum(map(len, decoder._tail)) == 3
 
 
-def test_an_incomplete_frame_is_not_looked_at_again_for_every_byte(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frame_that_arrives_byte_by_byte_is_checksummed_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     summed_bytes = 0
 
     def counting(data: bytes, value: int = 0) -> int:

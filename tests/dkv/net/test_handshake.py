@@ -51,13 +51,15 @@ def converse(one: Dialler, other: Acceptor, cut: Callable[[bytes], list[bytes]] 
 
 @pytest.mark.parametrize("secret", [SECRET, b"k", None])
 @pytest.mark.parametrize("cut", [lambda data: [data], lambda data: [bytes([b]) for b in data]])
-def test_members_find_each_other(secret: bytes | None, cut: Callable[[bytes], list[bytes]]) -> None:
+def test_two_members_complete_the_handshake_and_learn_each_others_identity(
+    secret: bytes | None, cut: Callable[[bytes], list[bytes]]
+) -> None:
     one, other = dialler(secret=secret), acceptor(secret=secret)
     converse(one, other, cut)
     assert (one.peer, other.peer) == (N2, N1)
 
 
-def test_nobody_is_proven_too_early() -> None:
+def test_neither_side_accepts_its_peer_before_the_proof_is_verified() -> None:
     one, other = dialler(), acceptor()
     answer = other.feed(one.hello())
     assert (one.peer, other.peer) == (None, None)
@@ -80,7 +82,7 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("one", "other", "reason"), REFUSALS)
-def test_refusals_are_told_to_both(one: Dialler, other: Acceptor, reason: Refusal) -> None:
+def test_both_sides_learn_the_reason_for_a_refused_handshake(one: Dialler, other: Acceptor, reason: Refusal) -> None:
     reasons: list[tuple[Refusal, bool]] = []
     data, sides = one.hello(), [other, one]
     while data:
@@ -94,7 +96,7 @@ def test_refusals_are_told_to_both(one: Dialler, other: Acceptor, reason: Refusa
     assert (one.peer, other.peer) == (None, None)
 
 
-def test_another_version_is_told_which_one_would_do() -> None:
+def test_a_different_protocol_version_is_refused_in_a_form_that_any_version_can_read() -> None:
     hello = bytearray(dialler().hello())
     hello[len(MAGIC)] = PROTOCOL_VERSION + 1
     with pytest.raises(HandshakeRefused) as refused:
@@ -128,27 +130,29 @@ STRANGERS = [
 
 @pytest.mark.parametrize("data", STRANGERS, ids=range(len(STRANGERS)))
 @pytest.mark.parametrize("side", [acceptor, dialler])
-def test_a_stranger_gets_no_answer(side: Callable[[], Acceptor | Dialler], data: bytes) -> None:
+def test_data_of_another_protocol_is_refused_without_a_reply(
+    side: Callable[[], Acceptor | Dialler], data: bytes
+) -> None:
     with pytest.raises(HandshakeRefused) as refused:
         side().feed(data)
     assert refused.value.reason is (Refusal.TLS if data.startswith(b"\x16") else Refusal.STRANGER)
     assert refused.value.reply == b""
 
 
-def test_a_stranger_is_known_by_its_first_wrong_byte() -> None:
+def test_another_protocol_is_refused_at_its_first_wrong_magic_byte() -> None:
     with pytest.raises(HandshakeRefused):
         acceptor().feed(MAGIC[:3] + b"x")
 
 
 @pytest.mark.parametrize("name", [b"", b"a\nb", b"\xc3\xa4", b"x" * 129])
-def test_a_name_that_could_not_stand_in_a_log_is_a_strangers(name: bytes) -> None:
+def test_a_hello_with_a_name_unsafe_for_logging_is_refused(name: bytes) -> None:
     payload = bytes(NONCE_BYTES) + b"\x02c1" + bytes([len(name)]) + name
     with pytest.raises(HandshakeRefused) as refused:
         acceptor().feed(MAGIC + bytes([PROTOCOL_VERSION, 1]) + len(payload).to_bytes(2, "big") + payload)
     assert refused.value.reason is Refusal.STRANGER
 
 
-def test_a_reflected_mac_proves_nothing() -> None:
+def test_a_reflected_mac_is_refused_as_a_wrong_secret() -> None:
     """Somebody without the secret answers an acceptor with the acceptor's own MAC."""
     other = acceptor()
     answer = other.feed(dialler().hello())
@@ -176,7 +180,7 @@ def test_an_answer_fetched_from_another_node_is_refused() -> None:
     assert refused.value.reason is Refusal.WRONG_NODE
 
 
-def test_a_recorded_conversation_does_not_open_the_door_again() -> None:
+def test_a_replayed_handshake_is_refused() -> None:
     one, first, second = dialler(nonce=1), acceptor(nonce=2), acceptor(nonce=3)
     proof = one.feed(first.feed(one.hello()))
     second.feed(one.hello())
@@ -186,7 +190,7 @@ def test_a_recorded_conversation_does_not_open_the_door_again() -> None:
 
 
 @given(st.lists(st.binary(max_size=700)))
-def test_noise_is_bounded_and_never_gets_in(chunks: list[bytes]) -> None:
+def test_random_bytes_never_complete_a_handshake_and_use_bounded_memory(chunks: list[bytes]) -> None:
     for prefix in (b"", MAGIC, MAGIC + bytes([PROTOCOL_VERSION, 1, 1, 0])):
         side, replies = acceptor(), [b""]
         try:
@@ -200,7 +204,7 @@ def test_noise_is_bounded_and_never_gets_in(chunks: list[bytes]) -> None:
 
 
 @given(st.integers(0, 2), st.integers(0, 1000), st.integers(1, 255))
-def test_no_byte_of_a_proof_can_be_changed(message: int, position: int, flip: int) -> None:
+def test_changing_any_byte_of_the_handshake_prevents_authentication(message: int, position: int, flip: int) -> None:
     one, other = dialler(), acceptor()
     carried = 0
 

@@ -39,7 +39,7 @@ async def test_three_nodes_exchange_ordered_frames(net) -> None:
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_both_loops_carry_large_and_small_frames_and_close_cleanly(run) -> None:
+def test_asyncio_and_uvloop_carry_large_and_small_frames_and_close_cleanly(run) -> None:
     bodies = [b"", b"x" * 6000, b"y" * 4_000_000, b"z"]
 
     async def scenario() -> list[bytes]:
@@ -74,7 +74,7 @@ def test_both_loops_carry_large_and_small_frames_and_close_cleanly(run) -> None:
 
 
 @pytest.mark.asyncio
-async def test_queued_frames_leave_when_a_node_closes(net) -> None:
+async def test_queued_frames_are_still_delivered_when_the_sender_closes(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -85,7 +85,7 @@ async def test_queued_frames_leave_when_a_node_closes(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_restarted_node_is_found_again(net) -> None:
+async def test_the_link_to_a_restarted_node_is_reconnected(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -101,7 +101,7 @@ async def test_a_restarted_node_is_found_again(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_reset_connection_is_told_as_such(net) -> None:
+async def test_a_connection_reset_is_reported_as_a_reset_and_the_link_reconnects(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -114,7 +114,7 @@ async def test_a_reset_connection_is_told_as_such(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_overflowing_queue_breaks_the_link_and_it_comes_back(net) -> None:
+async def test_a_send_queue_overflow_breaks_the_link_which_then_reconnects(net) -> None:
     one = await net.node(N1, options=Options(send_queue_bytes_max=1_000_000))
     other = await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address})
@@ -134,7 +134,7 @@ async def test_an_overflowing_queue_breaks_the_link_and_it_comes_back(net) -> No
 
 
 @pytest.mark.asyncio
-async def test_a_link_on_which_nobody_listens_is_redialled(net) -> None:
+async def test_a_link_is_redialled_when_the_peer_stops_reading(net) -> None:
     options = Options(ping_interval_s=0.02, silent_pings_max=3)
     one, other = await net.node(N1, options=options), await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address})
@@ -144,7 +144,7 @@ async def test_a_link_on_which_nobody_listens_is_redialled(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_status_tells_the_traffic_and_the_distance(net) -> None:
+async def test_link_status_reports_traffic_counts_and_round_trip_time(net) -> None:
     one = await net.node(N1, options=Options(ping_interval_s=0.01))
     other = await net.node(N2)
     net.introduce(one, other)
@@ -163,7 +163,7 @@ async def test_status_tells_the_traffic_and_the_distance(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_moved_is_followed(net) -> None:
+async def test_frames_go_to_the_new_address_after_a_peers_address_changes(net) -> None:
     one, old, new = await net.node(N1), await net.node(N2), await net.node(N2)
     one.peers.set_addresses({N2: old.peers.address})
     await net.until(lambda: one.events == [("up", N2)])
@@ -176,7 +176,7 @@ async def test_a_node_that_moved_is_followed(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_links_to_a_node_that_left_are_closed_and_it_may_come_back(net) -> None:
+async def test_links_to_a_removed_peer_are_closed_and_reopened_if_it_is_added_again(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -191,7 +191,7 @@ async def test_links_to_a_node_that_left_are_closed_and_it_may_come_back(net) ->
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_connects_is_dialled_at_once(net) -> None:
+async def test_an_incoming_connection_from_a_peer_triggers_a_redial_without_backoff(net) -> None:
     hours = Options(backoff_min_s=3600, backoff_max_s=3600)
     listener = bind("127.0.0.1", 0)
     one = await net.node(N1, options=hours)
@@ -204,7 +204,7 @@ async def test_a_peer_that_connects_is_dialled_at_once(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_address_that_is_none_is_reported_and_harms_nobody(net) -> None:
+async def test_a_malformed_peer_address_is_reported_and_does_not_affect_other_links(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address, N3: "nonsense"})
     await net.until(lambda: one.events == [("up", N2)] and one.peers.status()[N3].last_error)
@@ -215,7 +215,7 @@ async def test_an_address_that_is_none_is_reported_and_harms_nobody(net) -> None
 
 
 @pytest.mark.asyncio
-async def test_closing_in_the_middle_of_everything(net) -> None:
+async def test_closing_with_dials_in_progress_leaves_no_tasks_and_can_be_repeated(net) -> None:
     """A dial that is refused, one that nobody answers, one that is up; closing twice; closing what never started."""
     silent, refusing = bind("127.0.0.1", 0), bind("127.0.0.1", 0)
     silent.listen()
@@ -236,7 +236,7 @@ async def test_closing_in_the_middle_of_everything(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_address_that_is_taken_is_a_clear_error(net) -> None:
+async def test_binding_a_taken_or_invalid_port_raises_a_startup_error(net) -> None:
     node = await net.node(N1)
     with pytest.raises(StartupError, match="cannot listen on"):
         bind(*node.host_port)
@@ -245,7 +245,7 @@ async def test_an_address_that_is_taken_is_a_clear_error(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_listener_bound_beforehand_is_used(net) -> None:
+async def test_a_node_listens_on_a_socket_that_was_bound_in_advance(net) -> None:
     listener = bind("127.0.0.1", 0)
     port = listener.getsockname()[1]
     other = await net.node(N2)
@@ -259,18 +259,18 @@ async def test_a_listener_bound_beforehand_is_used(net) -> None:
     ("address", "expected"),
     [("127.0.0.1:5", ("127.0.0.1", 5)), ("[::1]:65535", ("::1", 65535)), ("a.b-c:80", ("a.b-c", 80))],
 )
-def test_addresses(address, expected) -> None:
+def test_split_address_returns_the_host_and_port(address, expected) -> None:
     assert split_address(address) == expected
 
 
 @pytest.mark.parametrize("address", ["", "host", "host:", ":5", "host:0", "host:65536", "host:-1", "host:１"])
-def test_what_is_no_address(address) -> None:
+def test_split_address_rejects_text_that_is_not_host_and_port(address) -> None:
     with pytest.raises(ValueError, match="host:port"):
         split_address(address)
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_a_dial_that_is_cancelled_just_as_it_succeeds_leaves_nothing_behind(run, monkeypatch) -> None:
+def test_a_dial_cancelled_just_as_it_succeeds_leaves_no_task_running(run, monkeypatch) -> None:
     """uvloop closes such a connection without ``connection_lost``; nobody may wait for that."""
 
     async def scenario() -> list[str]:
@@ -317,7 +317,7 @@ async def pinged_in_an_interval(node) -> set[str]:
 
 
 @pytest.mark.asyncio
-async def test_links_without_frames_are_pinged_seldom_and_few_at_a_time(net) -> None:
+async def test_idle_links_are_pinged_less_often_and_only_a_few_per_interval(net) -> None:
     options = Options(ping_interval_s=3600)
     one, leader, *others = [await net.node(f"n{number}.0000000a", options=options) for number in range(1, 9)]
     one.peers.set_addresses({node.me: node.peers.address for node in (leader, *others)})
@@ -336,7 +336,7 @@ async def test_links_without_frames_are_pinged_seldom_and_few_at_a_time(net) -> 
 
 
 @pytest.mark.asyncio
-async def test_a_quiet_link_shows_a_cut(net) -> None:
+async def test_an_idle_link_is_reported_down_when_the_peer_stops_reading(net) -> None:
     one, other = await net.node(N1, options=Options(ping_interval_s=0.01, watched_intervals=0)), await net.node(N2)
     one.peers.set_addresses({N2: other.peers.address})
     await net.until(lambda: N1 in other.peers._listener.inbound)
@@ -345,7 +345,7 @@ async def test_a_quiet_link_shows_a_cut(net) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_paused_link_drops_its_queue_and_ignores_a_call_of_the_peer(net):
+async def test_a_paused_link_drops_its_queue_and_is_not_redialled_when_the_peer_connects(net):
     a = await net.node("a")
     b = await net.node("b")
     net.introduce(a, b)

@@ -79,7 +79,7 @@ async def passes(seconds):
 
 
 @pytest.mark.asyncio
-async def test_without_rules_nothing_is_different(pair) -> None:
+async def test_without_fault_rules_all_frames_arrive_in_order(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.one.peers.send(N2, numbered(500))
@@ -90,7 +90,7 @@ async def test_without_rules_nothing_is_different(pair) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_short_cut_delivers_all_in_order_once_it_is_healed_and_nobody_is_told(pair) -> None:
+async def test_a_short_cut_delivers_all_frames_in_order_after_healing_without_link_events(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -111,7 +111,7 @@ async def test_a_short_cut_delivers_all_in_order_once_it_is_healed_and_nobody_is
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("direction", ["send", "receive"])
-async def test_a_cut_of_one_direction_lets_the_other_pass(pair, direction) -> None:
+async def test_cutting_one_direction_of_a_link_lets_frames_pass_in_the_other(pair, direction) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": {direction: CUT}, "n3": SILENCE})
@@ -126,7 +126,7 @@ async def test_a_cut_of_one_direction_lets_the_other_pass(pair, direction) -> No
 
 
 @pytest.mark.asyncio
-async def test_a_long_cut_costs_the_links_in_silence_and_no_new_ones_come_about(pair) -> None:
+async def test_a_long_cut_times_out_the_links_and_blocks_reconnecting_until_healed(pair) -> None:
     pair = await pair(HASTY)
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -142,7 +142,7 @@ async def test_a_long_cut_costs_the_links_in_silence_and_no_new_ones_come_about(
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_peer_that_dies_beyond_a_cut_is_not_missed_before_the_heal(pair) -> None:
+async def test_a_peer_that_closes_during_a_cut_is_reported_down_only_after_healing(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -154,7 +154,7 @@ async def test_a_peer_that_dies_beyond_a_cut_is_not_missed_before_the_heal(pair)
 
 
 @pytest.mark.asyncio
-async def test_a_full_queue_behind_a_cut_costs_the_link_without_a_word(pair) -> None:
+async def test_a_queue_overflow_during_a_cut_drops_the_link_without_notifying_the_peer(pair) -> None:
     pair = await pair(Options(silent_pings_max=10_000, send_queue_bytes_max=100_000, connect_deadline_s=0.2))
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -172,7 +172,7 @@ async def test_a_full_queue_behind_a_cut_costs_the_link_without_a_word(pair) -> 
 
 
 @pytest.mark.asyncio
-async def test_links_that_begin_under_a_cut_come_up_with_the_heal(pair) -> None:
+async def test_links_dialled_during_a_cut_come_up_only_after_healing(pair) -> None:
     pair = await pair()
     pair.faults.set({"n2": SILENCE})
     pair.net.introduce(pair.one, pair.other)
@@ -184,7 +184,7 @@ async def test_links_that_begin_under_a_cut_come_up_with_the_heal(pair) -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_extra_ping_is_not_answered_by_the_data_before_it(pair) -> None:
+async def test_an_ack_of_earlier_data_does_not_count_as_the_answer_to_an_extra_ping(pair) -> None:
     pair = await pair(Options(ping_interval_s=3600))
     await pair.up()
     link = pair.one.peers._senders[N2].link
@@ -195,7 +195,7 @@ async def test_an_extra_ping_is_not_answered_by_the_data_before_it(pair) -> None
 
 
 @pytest.mark.asyncio
-async def test_delay_is_seen_in_the_round_trip(pair) -> None:
+async def test_injected_delay_shows_in_the_measured_round_trip_time(pair) -> None:
     pair = await pair(Options(ping_interval_s=0.02))
     await pair.up()
     pair.faults.set({"n2": {"send": {"delay_s": 0.05}, "receive": {"delay_s": 0.05}}})
@@ -213,7 +213,7 @@ async def test_delay_is_seen_in_the_round_trip(pair) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("direction", ["send", "receive"])
-async def test_lost_doubled_and_overtaken(pair, direction) -> None:
+async def test_a_link_stays_up_while_frames_are_lost_duplicated_and_reordered(pair, direction) -> None:
     pair = await pair(Options(ping_interval_s=0.02, silent_pings_max=1000))
     await pair.up()
     sender, receiver = (pair.one, pair.other) if direction == "send" else (pair.other, pair.one)
@@ -234,7 +234,7 @@ async def test_lost_doubled_and_overtaken(pair, direction) -> None:
 
 
 @pytest.mark.asyncio
-async def test_all_lost_is_as_good_as_cut(pair) -> None:
+async def test_total_frame_loss_takes_the_link_down_until_healed(pair) -> None:
     pair = await pair(HASTY)
     await pair.up()
     pair.faults.set({"n2": {"send": {"loss": 1.0}}})
@@ -246,7 +246,7 @@ async def test_all_lost_is_as_good_as_cut(pair) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("direction", ["send", "receive"])
-async def test_a_rate(pair, direction) -> None:
+async def test_a_bandwidth_limit_slows_delivery_and_keeps_the_link_up(pair, direction) -> None:
     pair = await pair()
     await pair.up()
     sender, receiver = (pair.one, pair.other) if direction == "send" else (pair.other, pair.one)
@@ -260,7 +260,7 @@ async def test_a_rate(pair, direction) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_slow_receiver_holds_a_bounded_amount(pair, monkeypatch) -> None:
+async def test_a_receiver_with_a_bandwidth_limit_buffers_a_bounded_number_of_bytes(pair, monkeypatch) -> None:
     monkeypatch.setattr("dkv.net.shaped.READ_AHEAD_BYTES", 300_000)
     pair = await pair()
     await pair.up()
@@ -276,7 +276,7 @@ async def test_a_slow_receiver_holds_a_bounded_amount(pair, monkeypatch) -> None
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_closes_lets_out_what_is_under_way(pair) -> None:
+async def test_delayed_outgoing_frames_are_still_delivered_when_the_sender_closes(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": {"send": {"delay_s": 0.1}}})
@@ -287,7 +287,7 @@ async def test_a_node_that_closes_lets_out_what_is_under_way(pair) -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_a_peer_said_before_it_closed_arrives_before_its_end(pair) -> None:
+async def test_delayed_incoming_frames_arrive_before_the_peers_close_is_reported(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": {"receive": {"delay_s": 0.1}}})
@@ -298,7 +298,7 @@ async def test_what_a_peer_said_before_it_closed_arrives_before_its_end(pair) ->
 
 
 @pytest.mark.asyncio
-async def test_rules_go_by_name_and_so_survive_a_new_incarnation(pair) -> None:
+async def test_fault_rules_match_the_node_name_and_apply_to_its_new_incarnation(pair) -> None:
     pair = await pair()
     await pair.up()
     pair.faults.set({"n2": SILENCE})
@@ -314,7 +314,7 @@ async def test_rules_go_by_name_and_so_survive_a_new_incarnation(pair) -> None:
 
 
 @pytest.mark.asyncio
-async def test_closing_under_a_cut_leaves_nothing_behind(pair) -> None:
+async def test_closing_a_node_during_a_cut_releases_all_fault_injection_state(pair) -> None:
     # n2 does not dial again: asyncio leaks a connection that it accepts while its server closes.
     pair = await pair(HASTY, PATIENT)
     await pair.up()
@@ -328,7 +328,7 @@ async def test_closing_under_a_cut_leaves_nothing_behind(pair) -> None:
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_both_loops_cut_and_heal(run) -> None:
+def test_a_link_can_be_cut_and_healed_on_both_asyncio_and_uvloop(run) -> None:
     async def scenario() -> list[bytes]:
         got, notes = [], []
         faults = {N1: LinkFaults(random.Random(0)), N2: LinkFaults(random.Random(1))}
@@ -382,7 +382,7 @@ def test_both_loops_cut_and_heal(run) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_loopback_address_of_its_own_is_the_source_of_what_a_node_dials(net) -> None:
+async def test_a_node_bound_to_its_own_loopback_address_dials_from_that_address(net) -> None:
     one = await net.node(N1, bind_host="127.0.0.2")
     other = await net.node(N2)
     net.introduce(one, other)
@@ -392,7 +392,7 @@ async def test_a_loopback_address_of_its_own_is_the_source_of_what_a_node_dials(
     assert one.peers._listener.inbound[N2].remote.startswith("127.0.0.1:")
 
 
-def test_what_the_end_of_a_link_overtook_is_not_written_after_it() -> None:
+def test_delayed_data_is_not_written_after_the_link_has_finished() -> None:
     written: list[bytes] = []
     link = object.__new__(ShapedOutbound)
     link._transport = SimpleNamespace(is_closing=lambda: False, write=written.append)  # type: ignore[assignment]
@@ -404,7 +404,7 @@ def test_what_the_end_of_a_link_overtook_is_not_written_after_it() -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_narrowed_link_stays_up_while_one_frame_outlasts_the_allowed_silence(pair) -> None:
+async def test_a_throttled_link_stays_up_while_one_frame_takes_longer_than_the_ping_timeout(pair) -> None:
     pair = await pair(Options(ping_interval_s=0.1, silent_pings_max=15))
     await pair.up()
     for direction, sender, receiver in (("send", pair.one, pair.other), ("receive", pair.other, pair.one)):

@@ -15,7 +15,7 @@ OWN = {"late": {"cut": True}, "twice": {"duplicate": 1.0}, "never": {"loss": 1.0
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("direction", ["send", "receive"])
-async def test_some_are_held_doubled_or_lost_while_others_pass(net, direction) -> None:
+async def test_rules_by_message_type_hold_duplicate_or_drop_only_the_matching_messages(net, direction) -> None:
     faults = LinkFaults(random.Random(1), names=tuple(OWN), name_of=bytes.decode)
     one, other = await net.node(N1, options=PATIENT, faults=faults), await net.node(N2, options=PATIENT)
     net.introduce(one, other)

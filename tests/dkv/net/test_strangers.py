@@ -24,7 +24,9 @@ def numbered(count, start=0):
     ("other_cluster", "other_secret", "told"),
     [("c2", b"secret", "WRONG_CLUSTER"), ("c1", b"else", "secrets differ"), ("c1", None, "secrets differ")],
 )
-async def test_another_cluster_stays_outside_and_both_know_why(net, other_cluster, other_secret, told) -> None:
+async def test_a_node_of_another_cluster_is_refused_and_the_dialler_learns_why(
+    net, other_cluster, other_secret, told
+) -> None:
     one, other = await net.node(N1), await net.node(N2, other_cluster, other_secret)
     one.peers.set_addresses({N2: other.peers.address})
     await net.until(lambda: other.peers.refused_connections)
@@ -35,7 +37,7 @@ async def test_another_cluster_stays_outside_and_both_know_why(net, other_cluste
 
 
 @pytest.mark.asyncio
-async def test_a_node_at_somebody_elses_address_is_not_mistaken(net) -> None:
+async def test_no_link_comes_up_when_the_wrong_node_answers_at_an_address(net) -> None:
     one, other = await net.node(N1), await net.node(N2)
     one.peers.set_addresses({N1: one.peers.address, N3: other.peers.address, "n4": one.peers.address})
     await net.until(lambda: one.peers.status()[N3].last_error and one.peers.status()["n4"].last_error)
@@ -51,7 +53,7 @@ async def test_a_node_at_somebody_elses_address_is_not_mistaken(net) -> None:
     [b"GET / HTTP/1.1\r\n\r\n", pickle.dumps({"term": 10**9}), b"\0" * 24_000_000, random.Random(1).randbytes(2000)],
     ids=["http", "pickle", "24 MB of zeros", "noise"],
 )
-async def test_strangers_get_nothing_and_hold_up_nobody(net, caller, garbage) -> None:
+async def test_a_connection_from_a_non_member_is_closed_unanswered_and_blocks_no_traffic(net, caller, garbage) -> None:
     one, other = await net.node(N1), await net.node(N2)
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -81,7 +83,7 @@ async def test_a_member_that_sends_garbage_loses_its_link_only(net, caller) -> N
 
 
 @pytest.mark.asyncio
-async def test_a_silent_stranger_is_turned_out(net, caller) -> None:
+async def test_a_connection_that_stalls_in_the_handshake_is_closed_at_the_deadline(net, caller) -> None:
     node = await net.node(N1, options=Options(handshake_deadline_s=0.05))
     stranger = await caller.connect(node)
     stranger.writer.write(b"\xd6dkv")
@@ -91,7 +93,7 @@ async def test_a_silent_stranger_is_turned_out(net, caller) -> None:
 
 
 @pytest.mark.asyncio
-async def test_strangers_cannot_lock_members_out(net, caller) -> None:
+async def test_unauthenticated_connections_cannot_lock_members_out(net, caller) -> None:
     node = await net.node(N1, options=Options(pending_max=4, handshake_deadline_s=3600))
     strangers = [await caller.connect(node) for _ in range(4)]
     member = await caller.connect(node)
@@ -105,7 +107,7 @@ async def test_strangers_cannot_lock_members_out(net, caller) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_number_of_members_is_bounded(net, caller) -> None:
+async def test_an_inbound_connection_beyond_inbound_max_is_refused(net, caller) -> None:
     node = await net.node(N1, options=Options(inbound_max=1))
     first, second = await caller.connect(node), await caller.connect(node)
     await first.shake_hands(N2, node)
@@ -118,7 +120,7 @@ async def test_the_number_of_members_is_bounded(net, caller) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_newest_connection_of_an_identity_wins(net, caller) -> None:
+async def test_a_new_connection_from_the_same_node_identity_replaces_the_old_one(net, caller) -> None:
     node = await net.node(N1)
     old, new = await caller.connect(node), await caller.connect(node)
     await old.shake_hands(N2, node)
@@ -133,7 +135,7 @@ async def test_the_newest_connection_of_an_identity_wins(net, caller) -> None:
 
 
 @pytest.mark.asyncio
-async def test_who_is_called_before_it_has_a_cluster_hears_by_whom(net) -> None:
+async def test_a_node_without_a_cluster_learns_which_nodes_and_clusters_dial_it(net) -> None:
     """And tells them, so that they can introduce themselves; a port scanner's call says nothing."""
     listener = bind("127.0.0.1", 0)
     listener.listen()
@@ -164,7 +166,9 @@ async def test_who_is_called_before_it_has_a_cluster_hears_by_whom(net) -> None:
     ],
 )
 @pytest.mark.asyncio
-async def test_a_node_proves_where_it_belongs(net, cluster, secret, expected, says) -> None:
+async def test_prove_succeeds_only_with_the_right_cluster_secret_and_node_identity(
+    net, cluster, secret, expected, says
+) -> None:
     node = await net.node(N1)
     if says is None:
         await prove(node.peers.address, cluster, secret, N3, expected)
@@ -175,7 +179,7 @@ async def test_a_node_proves_where_it_belongs(net, cluster, secret, expected, sa
 
 
 @pytest.mark.asyncio
-async def test_who_calls_on_and_on_is_told_once(net, caplog) -> None:
+async def test_repeated_dials_from_a_node_of_another_cluster_are_logged_once(net, caplog) -> None:
     one, other = await net.node(N1), await net.node(N2, "c2", options=Options(backoff_max_s=0.02))
     other.peers.on_stranger = lambda node: other._note(other.events, ("stranger", node))
     other.peers.set_addresses({N3: one.peers.address})

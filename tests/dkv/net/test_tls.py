@@ -19,7 +19,7 @@ def pki(tmp_path):
     return Pki(tmp_path)
 
 
-async def test_frames_arrive_and_a_dead_peer_is_noticed(net, pki):
+async def test_frames_arrive_over_tls_and_a_closed_peer_is_reported_down(net, pki):
     one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.of("n2"))
     net.introduce(one, other)
     await net.all_up(one, other)
@@ -49,14 +49,14 @@ async def test_both_sides_log_why_a_certificate_is_refused(net, pki, caplog, how
     assert good.events == bad.events == []
 
 
-async def test_a_node_without_a_certificate_stays_out(net, pki, caplog):
+async def test_a_tls_node_and_a_node_without_a_certificate_do_not_link_and_log_why(net, pki, caplog):
     one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2)
     net.introduce(one, other)
     await net.until(lambda: "speaks no TLS" in caplog.text and "this node has no certificate" in caplog.text)
     assert one.events == other.events == []
 
 
-async def test_tls_without_a_certificate_of_ones_own_is_not_enough(net, pki, caplog):
+async def test_a_tls_dialler_that_shows_no_client_certificate_is_refused(net, pki, caplog):
     anonymous = pki.of("n2")
     anonymous.contexts = anonymous.contexts._replace(dialling=pki.trusting())
     anonymous.contexts.dialling.check_hostname = False
@@ -66,7 +66,7 @@ async def test_tls_without_a_certificate_of_ones_own_is_not_enough(net, pki, cap
     assert other.events == []
 
 
-async def test_plain_peers_are_linked_while_tls_is_switched_on(net, pki):
+async def test_a_tls_node_links_with_a_non_tls_peer_when_plain_peers_is_set(net, pki):
     tls = pki.of("n1", plain_peers=True)
     one, other = await net.node(N1, tls=tls), await net.node(N2)
     net.introduce(one, other)
@@ -74,7 +74,7 @@ async def test_plain_peers_are_linked_while_tls_is_switched_on(net, pki):
     await prove(other.peers.address, "c1", b"secret", "n1.0000000f", N2, tls=tls)
 
 
-async def test_a_withdrawn_authority_ends_the_links_that_it_vouched_for(net, pki, caplog):
+async def test_replacing_the_trusted_ca_closes_links_authenticated_by_the_old_ca(net, pki, caplog):
     tls = pki.of("n1")
     one = await net.node(N1, tls=tls, options=Options(ping_interval_s=0.05, silent_pings_max=1000))
     other = await net.node(N2, tls=pki.of("n2"))
@@ -85,7 +85,7 @@ async def test_a_withdrawn_authority_ends_the_links_that_it_vouched_for(net, pki
     await net.until(lambda: "trusted CA" in caplog.text and not one.peers.is_up(N2) and not other.peers.is_up(N1))
 
 
-async def test_a_founder_without_data_hears_and_proves_its_callers(net, pki):
+async def test_a_founder_without_data_identifies_and_verifies_its_callers_over_tls(net, pki):
     member, tls = await net.node(N2, tls=pki.of("n2")), pki.of("n1")
     with bind("127.0.0.1", 0) as listener:
         listener.listen()
@@ -101,7 +101,7 @@ async def test_a_founder_without_data_hears_and_proves_its_callers(net, pki):
 
 
 @pytest.mark.plain
-async def test_a_long_frame_is_reported_before_a_full_record_has_arrived(net, pki, monkeypatch):
+async def test_a_long_frame_is_reported_as_arriving_before_a_full_tls_record_is_received(net, pki, monkeypatch):
     one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.of("n2"))
     heads = []
     other.peers.on_arriving = lambda *head: (heads.append(head), net.changed.set())

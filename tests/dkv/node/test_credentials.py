@@ -26,14 +26,14 @@ OLD, NEW = "o" * 20, "n" * 20
         ("another authority's", "not signed by a trusted CA"),
     ],
 )
-def test_no_node_starts_with_what_the_others_would_refuse(tmp_path, how, words):
+def test_a_certificate_that_peers_would_refuse_causes_a_startup_error(tmp_path, how, words):
     with pytest.raises(StartupError, match=words):
         Certificates(*Pki(tmp_path).bad_files("n1", how), "n1")
 
 
 @pytest.mark.parametrize("place", range(3))
 @pytest.mark.parametrize("content", [None, b"", b"\xff no PEM"])
-def test_a_file_that_cannot_be_read_is_named(tmp_path, place, content):
+def test_the_startup_error_names_the_missing_or_invalid_tls_file(tmp_path, place, content):
     files = Pki(tmp_path).issue("n1")
     files[place].unlink() if content is None else files[place].write_bytes(content)
     with pytest.raises(StartupError, match=files[place].name):
@@ -41,11 +41,11 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path, place, content):
 
 
 @pytest.mark.parametrize(("name", "fits"), [("N1", True), ("n1.dkv.svc", True), ("n11", False), ("*.n1", False)])
-def test_which_names_are_a_nodes(name, fits):
+def test_a_certificate_is_accepted_only_if_its_dns_name_matches_the_node_name(name, fits):
     assert (not misnamed({"subjectAltName": [("DNS", name)]}, "n1")) == fits
 
 
-def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
+def test_a_partly_copied_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
     pki = Pki(tmp_path / "made")
     cert, key, ca = (tmp_path / shutil.copy(path, tmp_path) for path in pki.issue("n1", days=1))
     credentials = Credentials(Config(id="n1", data_dir=tmp_path, tls_cert=cert, tls_key=key, tls_ca=ca))
@@ -67,7 +67,7 @@ def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
-def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_path, encoding):
+def test_root_tokens_are_reloaded_and_an_invalid_file_keeps_the_previous_tokens(tmp_path, encoding):
     path = tmp_path / "root.token"
     path.write_text(f"{OLD}\r\n", encoding)
     config = Config(id="n1", data_dir=tmp_path, token_file=path)
@@ -80,7 +80,7 @@ def test_root_tokens_change_while_it_runs_and_a_broken_file_opens_nothing(tmp_pa
         Credentials(config)
 
 
-def test_a_start_outlasts_a_renewal(tmp_path, monkeypatch):
+def test_startup_retries_loading_a_certificate_that_is_in_the_middle_of_a_renewal(tmp_path, monkeypatch):
     pki = Pki(tmp_path)
     cert, key, ca = pki.issue("n1")
     shutil.copy(pki.issue("n2")[1], key)
@@ -92,7 +92,7 @@ def certs(*words):
     return CliRunner().invoke(program, ["certs", *map(str, words)])
 
 
-def test_certs_keeps_its_authority_and_hides_its_keys(tmp_path):
+def test_certs_command_reuses_its_ca_and_makes_key_files_private(tmp_path):
     assert certs(tmp_path, "n1=db1.example,192.0.2.1,[2001:db8::1]").exit_code == 0
     assert certs(tmp_path, "n2", "--days", 0.5).exit_code == 0
     for name in ("n1", "n2"):
@@ -105,13 +105,13 @@ def test_certs_keeps_its_authority_and_hides_its_keys(tmp_path):
 
 
 @pytest.mark.parametrize("words", ["", "ca", "n1-key", "../n1", "n1=a:80", "n1 --days 0", "n1 --days nan"])
-def test_certs_refuses_before_it_writes(tmp_path, words):
+def test_certs_command_rejects_bad_arguments_without_writing_files(tmp_path, words):
     assert certs(tmp_path, *words.split()).exit_code == 2
     assert not any(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("host", ["db1.example", "a.dkv.example", "192.0.2.1", "2001:db8::1"])
-def test_a_renewal_keeps_the_hosts_and_a_node_notices_their_loss(tmp_path, host):
+def test_renewal_keeps_a_certificates_hosts_and_a_node_detects_a_dropped_host(tmp_path, host):
     hosts = "db1.example,*.dkv.example,192.0.2.1,2001:db8::1"
     certs(tmp_path, "n1")
     files = {"tls_cert": tmp_path / "n1.pem", "tls_key": tmp_path / "n1-key.pem", "tls_ca": tmp_path / "ca.pem"}
@@ -123,7 +123,7 @@ def test_a_renewal_keeps_the_hosts_and_a_node_notices_their_loss(tmp_path, host)
         assert credentials.certificates.lost_host == lost
 
 
-def test_certs_warns_if_the_old_hosts_cannot_be_read(tmp_path):
+def test_certs_command_warns_if_the_old_certificates_hosts_cannot_be_read(tmp_path):
     (tmp_path / "n1.pem").write_text("no PEM")
     result = certs(tmp_path, "n1")
     assert result.exit_code == 0

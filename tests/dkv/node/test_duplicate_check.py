@@ -55,7 +55,7 @@ def _timeouts(monkeypatch):
 
 
 @pytest.mark.parametrize(("answer", "found"), [("itself", None), ("original", Original(ME.raft))])
-async def test_a_start_does_not_wait_for_a_proxy_at_its_own_address_but_looks_there_again(answer, found):
+async def test_a_silent_own_address_does_not_block_startup_and_is_probed_again_later(answer, found):
     network = Network({ME.raft: "silent"})
     async with asyncio.timeout(30):
         assert await network.check.find_at_start() is None
@@ -63,7 +63,7 @@ async def test_a_start_does_not_wait_for_a_proxy_at_its_own_address_but_looks_th
     assert await network.find_later(0) == found
 
 
-async def test_an_ordinary_restart_makes_one_probe():
+async def test_an_ordinary_restart_probes_only_the_nodes_own_address_once():
     network = Network({})
     assert await network.check.find_at_start() is None
     assert await network.find_later(4) is None
@@ -71,7 +71,7 @@ async def test_an_ordinary_restart_makes_one_probe():
 
 
 @pytest.mark.parametrize(("answer", "found"), [("original", Original("there:2")), ("itself", None), (None, None)])
-async def test_the_address_that_a_peer_lists_is_probed(answer, found):
+async def test_the_address_that_a_peer_lists_for_this_node_is_probed_for_a_duplicate(answer, found):
     network = Network({"there:2": answer}, listed="there:2")
     assert await network.check.find_at_start() is None
     assert await network.find_later(2) == found
@@ -88,6 +88,6 @@ async def test_the_address_that_a_peer_lists_is_probed(answer, found):
         pytest.param({"p4:2": "original"}, None, None, id="its count is unknown"),
     ],
 )
-async def test_a_move_that_a_verified_peer_has_recorded_reveals_a_copy(answers, moves, found):
+async def test_an_address_change_recorded_by_a_verified_peer_reveals_a_duplicate_node(answers, moves, found):
     last_move = {"rest": "there:1", "raft": "there:2", "count": 1}
     assert await Network(answers, "there:2", last_move, moves).find_later(2) == found

@@ -81,7 +81,9 @@ def others(monkeypatch: pytest.MonkeyPatch) -> Others:
 
 
 @pytest.mark.asyncio
-async def test_whom_nobody_calls_founds_at_once(others: Others, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_founder_that_no_node_dials_founds_a_cluster_without_waiting(
+    others: Others, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(founding.asyncio, "sleep", None)  # to wait would fail
 
     async def nobody() -> Mapping[str, str]:
@@ -92,7 +94,7 @@ async def test_whom_nobody_calls_founds_at_once(others: Others, monkeypatch: pyt
 
 
 @pytest.mark.asyncio
-async def test_who_is_called_by_the_living_asks_their_leader_and_joins(others: Others) -> None:
+async def test_a_founder_dialled_by_an_existing_cluster_asks_its_leader_and_joins(others: Others) -> None:
     others.callers = [CALLER]
     others.leader = "n3"
     assert await others.before_founding() == OLDER
@@ -100,7 +102,9 @@ async def test_who_is_called_by_the_living_asks_their_leader_and_joins(others: O
 
 
 @pytest.mark.asyncio
-async def test_a_leader_that_is_gone_is_not_taken_for_silence(others: Others, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_founder_waits_for_an_election_if_the_old_cluster_still_names_it_as_leader(
+    others: Others, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Our former self led: until they have elected another, they send us to ourselves."""
     monkeypatch.setattr(founding, "INTRODUCTION_S", 0.0)
     others.callers, others.leader = [CALLER, {}, {}], "n1"
@@ -116,7 +120,9 @@ async def test_a_leader_that_is_gone_is_not_taken_for_silence(others: Others, mo
 
 
 @pytest.mark.asyncio
-async def test_it_waits_for_them_to_have_a_leader(others: Others, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_founder_waits_until_the_existing_cluster_has_a_leader(
+    others: Others, caplog: pytest.LogCaptureFixture
+) -> None:
     others.callers, others.leader = [CALLER], None
     hear = others.hear
 
@@ -137,7 +143,7 @@ async def test_it_waits_for_them_to_have_a_leader(others: Others, caplog: pytest
     ],
 )
 @pytest.mark.asyncio
-async def test_others_do_not_keep_it_from_founding(
+async def test_a_founder_still_founds_if_its_callers_do_not_confirm_its_membership(
     others: Others,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -154,7 +160,7 @@ async def test_others_do_not_keep_it_from_founding(
 
 
 @pytest.mark.asyncio
-async def test_a_founder_alone_gives_way_as_soon_as_the_others_lead_again(others: Others) -> None:
+async def test_a_lone_founder_yields_to_the_older_cluster_once_that_cluster_has_a_leader(others: Others) -> None:
     looks = 0
 
     def ours() -> Ours:
@@ -170,14 +176,16 @@ async def test_a_founder_alone_gives_way_as_soon_as_the_others_lead_again(others
 
 
 @pytest.mark.asyncio
-async def test_who_is_not_alone_any_more_asks_nobody(others: Others) -> None:
+async def test_a_founder_that_has_gained_members_stops_looking_for_an_older_cluster(others: Others) -> None:
     others.appear()
     assert await others.finder.watch(lambda: Ours(ME, "c2", alone=False)) is None
     assert others.asked == []
 
 
 @pytest.mark.asyncio
-async def test_gossip_alone_moves_nobody(others: Others, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_gossip_tags_alone_do_not_make_a_founder_join_another_cluster(
+    others: Others, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Tags may say anything: what counts is what the nodes themselves answer, which belong to ``c1``."""
     for info in (N2, N3):
         others.gossip.see(info, cluster="c0")

@@ -51,7 +51,9 @@ DAY_S = 86_400
         ({"certificate": Certificate(DAY_S, DAY_S, "no key.")}, "certificate_unusable", None, "n1 keeps its old"),
     ],
 )
-def test_each_trouble(condition: dict[str, Any], code: str, check: str | None, says: str) -> None:
+def test_each_unhealthy_condition_has_its_code_check_and_message(
+    condition: dict[str, Any], code: str, check: str | None, says: str
+) -> None:
     (trouble,) = troubles(Condition(name="n1", **condition))
     assert (trouble.code, trouble.check) == (code, check)
     assert trouble.message.startswith(says)
@@ -59,12 +61,12 @@ def test_each_trouble(condition: dict[str, Any], code: str, check: str | None, s
 
 
 @pytest.mark.parametrize("certificate", [Certificate(15 * DAY_S, 365 * DAY_S), Certificate(DAY_S / 3, DAY_S)])
-def test_nobody_is_warned_too_early(certificate: Certificate) -> None:
+def test_memory_use_and_certificate_expiry_within_their_thresholds_cause_no_warning(certificate: Certificate) -> None:
     assert troubles(Condition(name="n1", memory=Memory(799, 1000, "n1", False), certificate=certificate)) == []
 
 
 @pytest.mark.parametrize("role", [Role.LEADER, Role.FOLLOWER, Role.CANDIDATE])
-def test_a_node_that_is_well_has_none(role: Role) -> None:
+def test_a_healthy_node_reports_no_problems(role: Role) -> None:
     assert troubles(Condition(name="n1", role=role, slow_commit_s=0.9, files=200, files_max=256)) == []
 
 
@@ -102,12 +104,12 @@ async def readiness(inside: Inside) -> dict[str, str]:
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_serves_is_ready(inside: Inside) -> None:
+async def test_a_serving_node_passes_all_readiness_checks(inside: Inside) -> None:
     assert await readiness(inside) == dict.fromkeys(("leader", "read", "disk", "member"), "ok")
 
 
 @pytest.mark.asyncio
-async def test_a_node_is_not_ready_before_its_replicas(inside: Inside) -> None:
+async def test_the_readiness_check_reports_a_replica_that_is_still_loading(inside: Inside) -> None:
     checks = await operations(inside, ("group 2 is loading",)).readiness(inside.soon(3600))
     assert checks["replicas"] == "group 2 is loading"
 
@@ -118,7 +120,9 @@ async def test_a_node_is_not_ready_before_its_replicas(inside: Inside) -> None:
     ids=["nobody leads", "it died just now"],
 )
 @pytest.mark.asyncio
-async def test_readiness_does_not_wait_for_a_quorum(inside: Inside, leader: str | None, failed: list[str]) -> None:
+async def test_readiness_checks_fail_promptly_when_no_quorum_answers(
+    inside: Inside, leader: str | None, failed: list[str]
+) -> None:
     inside.replica.follow(leader)
     inside.replica.hold = True  # no read is answered
     checks = await readiness(inside)
@@ -126,7 +130,9 @@ async def test_readiness_does_not_wait_for_a_quorum(inside: Inside, leader: str 
 
 
 @pytest.mark.asyncio
-async def test_readiness_does_not_wait_for_a_full_disk(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_readiness_reports_a_full_disk_and_skips_the_read_check(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     inside.replica.hold = inside.host.space.full = True
     checks = await readiness(inside)
@@ -145,6 +151,6 @@ def test_open_files_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert open_files() == (most, most)
 
 
-def test_a_full_disk_names_what_may_be_deleted() -> None:
+def test_the_full_disk_message_ends_with_advice_on_what_to_delete() -> None:
     (trouble,) = troubles(Condition(name="n1", room=Room.NONE, room_advice="Delete x"))
     assert trouble.message.endswith("until there is room. Delete x")

@@ -81,13 +81,15 @@ async def join(members: Members, *seen: str) -> Identity:
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_is_who_it_is() -> None:
+async def test_a_joiner_keeps_its_own_identity_and_adopts_the_cluster_and_founder() -> None:
     identity = await join(Members(p1=[ANSWER]), A)
     assert identity == Identity(cluster="c1", name="n2", identity=ME.identity, founder=FOUNDER.identity)
 
 
 @pytest.mark.asyncio
-async def test_a_joiner_asks_until_somebody_lets_it_in(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_joiner_retries_all_members_and_follows_leader_hints_until_admitted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     hint = NotLeader("there", leader=LeaderHint("n1", FOUNDER.rest))
     members = Members(p1=[Unreachable("down")], p2=[UnknownOutcome("cut"), hint], p30001=[ANSWER])
@@ -112,14 +114,16 @@ async def test_a_joiner_waits_until_gossip_shows_a_member_and_says_what_it_waits
 
 @pytest.mark.parametrize("error", [BadRequest("no such name"), MembershipRefused("n2 is alive")])
 @pytest.mark.asyncio
-async def test_a_refusal_ends_the_start(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+async def test_a_refused_join_request_causes_a_startup_error(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     with pytest.raises(StartupError, match=f"refused this node's join request: {error}"):
         await join(Members(p1=[error]), A)
 
 
 @pytest.mark.asyncio
-async def test_who_refused_is_asked_on_when_gossip_falls_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_joiner_keeps_asking_the_refusing_member_after_gossip_stops_listing_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """As it does at a node whose name is taken."""
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     seen, members = Seen(A), Members(p1=[MembershipRefused("n2 is alive")])
@@ -133,7 +137,7 @@ async def test_who_refused_is_asked_on_when_gossip_falls_silent(monkeypatch: pyt
 
 
 @pytest.mark.asyncio
-async def test_a_refusal_counts_once_a_round(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_join_refusal_ends_the_round_so_that_it_is_counted_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
     refusals = [MembershipRefused("n2 is alive")] * (residence_module.REFUSED_MAX - 1)
     members = Members(p1=[*refusals, ANSWER], p2=[MembershipRefused("n2 is alive")])
@@ -141,13 +145,13 @@ async def test_a_refusal_counts_once_a_round(monkeypatch: pytest.MonkeyPatch) ->
     assert members.asked == [A] * residence_module.REFUSED_MAX
 
 
-def test_identities_are_drawn_and_kept() -> None:
+def test_node_identities_are_random_and_survive_encoding_and_decoding() -> None:
     identity = identities.founding("n1", identities.draw("n1"), 1)
     assert identity.identity != identities.draw("n1")
     assert identities.decode(identities.encode(identity), "n1", "DIR") == identity
 
 
-def test_a_clusters_id_says_when_it_was_founded() -> None:
+def test_cluster_ids_can_be_ordered_by_founding_time() -> None:
     last_year, today = (identities.founding("n1", "n1.0", wall_ms).cluster for wall_ms in (1_766_000_000_000, 2**41))
     released = "ffffffffffffffff"
     for older, younger in ((last_year, today), (released, last_year)):
@@ -157,7 +161,7 @@ def test_a_clusters_id_says_when_it_was_founded() -> None:
     assert not identities.is_older(today, today)
 
 
-def test_a_directory_of_an_older_version_may_have_let_others_in() -> None:
+def test_an_identity_file_of_an_older_version_is_not_marked_as_a_lone_founder() -> None:
     stored = b'{"cluster":"c","name":"n1","identity":"n1.0","founder":"n1.0","format":1}'
     assert not identities.decode(stored, "n1", "DIR").alone
     assert identities.founding("n1", "n1.0", 1).alone
@@ -171,7 +175,7 @@ def test_a_directory_of_an_older_version_may_have_let_others_in() -> None:
         (b'{"cluster":"c","name":"n1","identity":"n1.0","founder":"n1.0","format":2}', "newer dkv"),
     ],
 )
-def test_other_peoples_identities_are_refused(stored: bytes, says: str) -> None:
+def test_an_invalid_or_foreign_identity_file_causes_a_startup_error(stored: bytes, says: str) -> None:
     with pytest.raises(StartupError, match=says):
         identities.decode(stored, "n1", "DIR")
 
@@ -219,7 +223,9 @@ def components_with(*members: Any) -> Any:
     ],
 )
 @pytest.mark.asyncio
-async def test_only_a_confirmed_member_list_counts(founder: Founder, is_listed: bool | None) -> None:
+async def test_a_restarted_node_trusts_the_member_list_only_after_a_readiness_check(
+    founder: Founder, is_listed: bool | None
+) -> None:
     assert await founder.joiner._is_listed(components_with(ME, FOUNDER)) is is_listed
     assert founder.paths[0] == "/readyz"
 
@@ -255,7 +261,7 @@ EMPTY, MEMBER = ("", Status.ALIVE), ("c1", Status.ALIVE)
         pytest.param({"n1": EMPTY, "n2": EMPTY, "n3": EMPTY, "n4": ("c1", Status.FAILED)}, ["n4"], id="and is down"),
     ],
 )
-def test_initial_members_found_only_where_nobody_has_data(
+def test_initial_members_found_a_cluster_only_when_all_are_seen_without_data(
     seen: dict[str, tuple[str, Status]], missing: list[str] | None
 ) -> None:
     place = GossipAddress("127.0.0.1", 40009)

@@ -23,14 +23,14 @@ MAPS = """\
 """
 
 
-def test_only_whole_large_pages_of_the_heap_are_asked_for() -> None:
+def test_heap_ranges_cover_only_whole_large_pages_of_the_heap() -> None:
     assert [(hex(first), hex(last)) for first, last in heap_ranges(MAPS)] == [
         ("0x5590c0800000", "0x5590c0a00000"),
         ("0x7f0000200000", "0x7f0000600000"),
     ]
 
 
-def test_it_is_moved_each_time_that_the_keys_have_grown_by_half() -> None:
+def test_the_heap_is_moved_to_large_pages_whenever_the_key_count_grows_by_half() -> None:
     sizes, moved_at = [0], []
 
     def background(work: Any, done: Any) -> None:
@@ -43,7 +43,7 @@ def test_it_is_moved_each_time_that_the_keys_have_grown_by_half() -> None:
     assert [size / KEYS_MIN for size in moved_at] == [1, 1.5, 2.5, 4]
 
 
-def test_a_system_that_has_no_such_pages_is_no_trouble_and_a_bug_is() -> None:
+def test_missing_large_page_support_is_ignored_but_other_errors_are_raised() -> None:
     for error in (FileNotFoundError("no such setting"), AssertionError("a bug")):
         pages = LargePages(lambda: KEYS_MIN, lambda work, done, error=error: done(error), lambda: None)  # type: ignore[misc]
         if isinstance(error, OSError):
@@ -66,7 +66,7 @@ def collapses_on_demand() -> bool:
     not Path("/proc/self/maps").exists() or not collapses_on_demand(),
     reason="needs Linux 6.1 with transparent huge pages on",
 )
-def test_linux_does_it() -> None:
+def test_linux_moves_the_heap_into_large_pages_and_keeps_its_contents() -> None:
     rows = [bytes(100) + number.to_bytes(4) for number in range(100_000)]
     before = large_bytes()
     move_heap()

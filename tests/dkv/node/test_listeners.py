@@ -30,7 +30,7 @@ async def listen(directory: Path, **settings: str) -> tuple[listeners.Listeners,
 
 
 @pytest.mark.asyncio
-async def test_names_are_told_as_names_but_in_gossip(tmp_path: Path) -> None:
+async def test_host_names_are_advertised_unresolved_except_for_the_gossip_address(tmp_path: Path) -> None:
     resolve_by({"db1": [NOT_OURS]})
     found, served = await listen(tmp_path, advertise="db1", advertise_raft="front:7")
     assert (served, found.rest, found.raft) == ("127.0.0.1", ("db1", 80), ("front", 7))
@@ -40,7 +40,7 @@ async def test_names_are_told_as_names_but_in_gossip(tmp_path: Path) -> None:
 @pytest.mark.parametrize("at_first", [[], [NOT_OURS]], ids=["unknown", "stale"])
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_start_waits_for_its_own_name(
+async def test_startup_waits_until_the_nodes_host_name_resolves_to_a_local_address(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, at_first: list[str]
 ) -> None:
     resolve_by(names := {"db1": at_first})
@@ -54,7 +54,9 @@ async def test_a_start_waits_for_its_own_name(
 
 
 @pytest.mark.asyncio
-async def test_a_name_that_never_comes_ends_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_startup_fails_if_the_advertised_host_name_never_resolves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(listeners, "NAME_TIMEOUT_S", 0.0)
     resolve_by({})
     with pytest.raises(StartupError, match=r"the advertised name db1: no such host .* correct the name"):

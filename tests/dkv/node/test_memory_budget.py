@@ -22,7 +22,7 @@ GIB = 1024 * MIB
 
 @pytest.mark.parametrize("memory_bytes", [GIB, 4 * GIB, 64 * GIB])
 @pytest.mark.parametrize("fullness", [0, 0.5, 1])
-def test_the_shares_fit_beside_two_copies_of_the_keys(memory_bytes, fullness):
+def test_the_memory_budget_fits_in_memory_even_with_two_copies_of_the_keys(memory_bytes, fullness):
     keys_bytes = int(memory_bytes // 3 * fullness)
     budget = divide(memory_bytes // 3, keys_bytes, 10 * MIB)
     at_leader_bytes = sum(astuple(budget)) + keys_bytes + 10 * MIB + PROCESS_BYTES
@@ -31,7 +31,7 @@ def test_the_shares_fit_beside_two_copies_of_the_keys(memory_bytes, fullness):
     assert at_follower_bytes <= memory_bytes
 
 
-def test_a_node_with_much_memory_keeps_the_usual_amounts():
+def test_a_node_with_much_memory_keeps_the_default_limits():
     budget = divide(8 * GIB, 6 * GIB, 60 * MIB)
     assert budget.log_fraction(6 * GIB) == LOG_SHARE
     assert budget.catch_up_bytes >= 6 * GIB
@@ -42,14 +42,14 @@ def test_a_node_with_much_memory_keeps_the_usual_amounts():
     assert budget.bodies_bytes == Limits().in_flight_body_bytes_max
 
 
-def test_the_smallest_quota_fits_the_largest_request_and_bounds_the_checkpoints():
+def test_the_smallest_budget_fits_the_largest_request_and_uses_the_minimum_log_fraction():
     budget = divide(MIB, GIB, 0)
     assert min(astuple(budget)) >= 2 * Limits().body_bytes_max
     assert budget.log_fraction(GIB) == LOG_FRACTION_MIN
 
 
 @pytest.mark.parametrize(("sizes", "limit"), [([10, 10], 32), ([64, 0, 2], 30), ([64, 2, 20], 15), ([9] * 16, 4)])
-def test_busy_groups_get_the_history_that_idle_ones_leave(sizes, limit):
+def test_busy_groups_get_the_history_budget_that_idle_groups_do_not_use(sizes, limit):
     assert history_bytes_max([size * MIB for size in sizes], 32 * MIB) == limit * MIB
 
 
@@ -88,7 +88,7 @@ def test_trimmed_histories_keep_the_largest_change_and_change_no_digest(monkeypa
     assert trimmed.ids_bytes == whole.ids_bytes > 0
 
 
-def test_a_value_counts_once_among_the_keys_their_history_and_its_mirrors():
+def test_a_value_shared_by_keys_history_and_history_mirrors_is_counted_once():
     machine = KeyValue()
     write(machine, "a" * 20 + "bcdefghijklmnopqrstu")
     mirror = History()
@@ -119,11 +119,11 @@ def test_an_old_value_that_several_scans_keep_counts_once():
     [(0, 0, [64, 576, 112, 112, 32]), (GIB // 3, 0, [117, 228, 32, 32, 32]), (0, 400 * MIB, [64, 276, 62, 62, 32])],
     ids=["empty", "full", "unsent replies"],
 )
-def test_the_shares_of_a_node_of_one_gib(keys_bytes, replies_bytes, shares):
+def test_a_node_with_one_gib_divides_its_memory_into_the_expected_shares(keys_bytes, replies_bytes, shares):
     assert [round(share / MIB) for share in astuple(divide(GIB // 3, keys_bytes, 0, replies_bytes))] == shares
 
 
-def test_the_largest_snapshot_of_all_groups_scans_is_given_up(monkeypatch):
+def test_the_largest_scan_snapshot_of_all_groups_is_dropped_when_over_budget(monkeypatch):
     monkeypatch.setattr(memory_budget, "PART_BYTES_MIN", 4000)
     machines = [KeyValue() for _ in range(3)]
     views = []
@@ -135,19 +135,19 @@ def test_the_largest_snapshot_of_all_groups_scans_is_given_up(monkeypatch):
     assert [view.is_lost for view in views] == [False, True, False]
 
 
-def test_a_group_may_keep_for_a_catch_up_what_the_others_leave():
+def test_a_groups_log_may_use_the_catch_up_budget_that_other_groups_do_not_use():
     replicas = [replica_of(KeyValue(), size * MIB) for size in (40, 10, 0)]
     parts_of(replicas).follow()
     assert [replica.state.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
 
 
-def test_a_log_that_borrows_the_share_of_the_catch_up_can_be_kept_for_a_follower():
+def test_a_log_that_borrows_catch_up_memory_still_fits_in_the_catch_up_budget():
     budget = divide(GIB // 3, GIB // 3, 0)
     share = budget.log_fraction(GIB // 3, may_borrow=True)
     assert budget.log_fraction(GIB // 3) < share < budget.catch_up_bytes / 1.5 / (GIB // 3)
 
 
-def test_a_log_of_small_entries_gets_fewer_bytes():
+def test_a_log_with_more_overhead_per_entry_gets_a_smaller_byte_budget():
     budget = divide(GIB // 3, GIB // 3, 0)
     assert budget.log_fraction(150 * MIB, overhead=2) < budget.log_fraction(150 * MIB) == LOG_SHARE
 
@@ -164,7 +164,7 @@ def test_a_log_of_small_entries_gets_fewer_bytes():
         pytest.param([(900, 400, 300)] * 8, [], id="the estimates are too low"),
     ],
 )
-def test_when_freed_memory_is_returned(measured, returns_at):
+def test_freed_memory_is_returned_to_the_os_at_the_expected_measurements(measured, returns_at):
     """Every 5 s: the resident memory, that of all parts, and that of the keys, in MiB."""
     freed = FreedMemory(GIB)
     for at, (resident, used, keys) in enumerate(measured):
@@ -178,7 +178,7 @@ def test_when_freed_memory_is_returned(measured, returns_at):
     [(3000, None, None), (7000, None, 0), (600, None, 10), (3000, 0, 10), (3000, 2, 20)],
     ids=["a large leader", "memory is short", "a small leader", "the first follower", "the third"],
 )
-def test_a_long_pause_is_made_by_one_follower_at_a_time(resident, rank, returns_at):
+def test_followers_take_turns_returning_memory_when_that_causes_a_long_pause(resident, rank, returns_at):
     freed = FreedMemory(8 * GIB)
     assert not freed.should_return(-1, resident * MIB, resident * MIB, 0, rank)
     times = [now for now in range(100) if freed.should_return(now, resident * MIB, 0, 0, rank)]

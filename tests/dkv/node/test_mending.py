@@ -59,7 +59,9 @@ async def advice(answers: dict[str, Any]) -> str:
         ({"n2": listing("n2", "n1 n2", cluster="another")}, "no other member answers", "n2"),
     ],
 )
-async def test_only_silent_members_are_to_be_started(answers: dict[str, Any], says: str, to_start: str | None) -> None:
+async def test_repair_advice_asks_to_start_only_the_members_that_do_not_answer(
+    answers: dict[str, Any], says: str, to_start: str | None
+) -> None:
     told = await advice(answers)
     assert says in told
     assert "dkv restore DIR" in told
@@ -72,7 +74,7 @@ async def test_only_silent_members_are_to_be_started(answers: dict[str, Any], sa
 
 
 @pytest.mark.asyncio
-async def test_a_damaged_node_stops_only_when_the_leader_has_confirmed_its_list() -> None:
+async def test_a_damaged_node_stops_only_after_the_leader_confirms_the_member_list() -> None:
     nodes = listing("n2", "n2 n3")
     nodes["members"][0]["leader"] = True
     refusals = [NotReady("No majority has confirmed who leads.")]

@@ -29,7 +29,7 @@ CLOCK = MonotonicClock()
         pytest.param(MOVED.rest, [Sighting(MOVED, "", Status.ALIVE, 0)], [], id="in no cluster"),
     ],
 )
-def test_only_the_newest_address_of_a_node_is_claimed(rest, seen, claims):
+def test_a_node_is_associated_only_with_its_newest_rest_address(rest, seen, claims):
     assert claims_at(rest, [Claim(N2, "c1")], seen) == claims
 
 
@@ -73,7 +73,7 @@ async def test_a_silent_raft_address_ends_the_handshake_within_the_deadline():
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_up", [True, False])
-async def test_a_link_replaces_the_handshake_only_while_it_is_up(is_up):
+async def test_verification_skips_the_handshake_only_while_a_link_to_the_peer_is_up(is_up):
     handshakes = Handshakes()
     verifier = verifier_of(handshakes)
     peers = SimpleNamespace(is_up=lambda _: is_up)

@@ -10,7 +10,7 @@ from dkv.errors import StartupError
 from dkv.node.listeners import Ports, listen_preferring_last_port, load_ports, save_ports
 
 
-def test_ports_survive_a_restart(tmp_path: Path) -> None:
+def test_saved_ports_are_loaded_again_and_a_damaged_file_gives_the_defaults(tmp_path: Path) -> None:
     path = tmp_path / "ports.json"
     assert load_ports(path) == Ports()
     save_ports(path, Ports(1, 2, 3))
@@ -20,7 +20,7 @@ def test_ports_survive_a_restart(tmp_path: Path) -> None:
         assert load_ports(path) == Ports()
 
 
-def test_a_disk_that_takes_nothing_stops_nobody(tmp_path: Path) -> None:
+def test_a_failure_to_save_the_ports_file_is_ignored(tmp_path: Path) -> None:
     (tmp_path / "ports.part").mkdir()
     save_ports(tmp_path / "ports.json", Ports(1, 2, 3))
     assert load_ports(tmp_path / "ports.json") == Ports()
@@ -36,7 +36,9 @@ def test_a_disk_that_takes_nothing_stops_nobody(tmp_path: Path) -> None:
         (8, 7, {8}, None),
     ],
 )
-def test_who_was_given_no_port_keeps_the_one_it_had(wanted: int, before: int, taken: set[int], got: int | None) -> None:
+def test_a_node_without_a_configured_port_prefers_its_previous_port(
+    wanted: int, before: int, taken: set[int], got: int | None
+) -> None:
     def listen(port: int) -> int:
         if port in taken:
             raise StartupError("taken")

@@ -22,7 +22,7 @@ from tests.hosts.examples import DEPLOY
 
 
 @pytest.mark.parametrize("is_abstract", [False, True][: 1 + (sys.platform == "linux")])
-def test_the_states_come_once_and_in_order(is_abstract):
+def test_systemd_is_notified_of_each_state_once_and_in_order(is_abstract):
     with closing(Systemd(is_abstract=is_abstract)) as systemd, closing(ServiceManager(systemd.environ)) as manager:
         with manager.reloading():
             pass
@@ -37,13 +37,13 @@ def test_the_states_come_once_and_in_order(is_abstract):
         assert systemd.states() == ["READY=1", "RELOADING=1", "READY=1", "RELOADING=1", "STOPPING=1"]
 
 
-def test_a_stop_asks_for_its_shutdown_delay():
+def test_stopping_asks_systemd_to_extend_the_timeout_for_the_shutdown_delay():
     with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)) as manager:
         manager.stopping(delay_s=45.5)
         assert systemd.hear("STOPPING=1").endswith("\nEXTEND_TIMEOUT_USEC=75500000")
 
 
-def test_a_start_that_works_is_given_more_time_while_the_main_thread_is_busy(monkeypatch):
+def test_startup_keeps_extending_the_systemd_timeout_while_the_main_thread_is_busy(monkeypatch):
     monkeypatch.setattr(protocol, "EXTEND_INTERVAL_S", 0.01)
     with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)):
         for _ in range(10_000):
@@ -54,7 +54,7 @@ def test_a_start_that_works_is_given_more_time_while_the_main_thread_is_busy(mon
 
 
 @pytest.mark.asyncio
-async def test_the_loop_feeds_the_watchdog_and_a_full_queue_loses_no_state():
+async def test_the_watchdog_is_pinged_and_no_state_is_lost_when_the_notify_socket_is_full():
     with closing(Systemd()) as systemd:
         manager = ServiceManager(systemd.environ | {"WATCHDOG_USEC": "20000"})
         while manager._send("X_FILLER=1"):
@@ -69,7 +69,7 @@ async def test_the_loop_feeds_the_watchdog_and_a_full_queue_loses_no_state():
 
 
 @pytest.mark.parametrize("name", ["/nowhere/notify", "/" + "x" * 200, ""])
-def test_a_manager_that_is_not_there_does_no_harm(name, caplog):
+def test_a_missing_or_unreachable_notify_socket_raises_no_error(name, caplog):
     with closing(ServiceManager({"NOTIFY_SOCKET": name})) as manager:
         manager.ready()
         manager.stopping()
@@ -77,7 +77,7 @@ def test_a_manager_that_is_not_there_does_no_harm(name, caplog):
 
 
 @pytest.mark.parametrize("end", ["ready", "stopping", "close"])
-def test_no_request_for_more_time_comes_after_the_end_of_the_start(end, monkeypatch):
+def test_no_timeout_extension_is_sent_to_systemd_after_startup_has_ended(end, monkeypatch):
     """A late request would prolong the watchdog's timeout, or meet a closed socket and cause a false warning."""
     monkeypatch.setattr(time, "thread_time", lambda: time.sleep(0.05) or 0.0)
     before = set(threading.enumerate())
@@ -98,7 +98,7 @@ def test_no_request_for_more_time_comes_after_the_end_of_the_start(end, monkeypa
         *(({"WATCHDOG_USEC": text}, None) for text in ("0", "-1", "3s", "²", "9" * 400)),
     ],
 )
-def test_whose_watchdog_it_is(environ, timeout_s):
+def test_the_watchdog_timeout_applies_only_if_it_is_meant_for_this_process(environ, timeout_s):
     assert watchdog_timeout_s(environ, 7) == timeout_s
 
 
@@ -124,12 +124,12 @@ def test_systemd_accepts_the_example_unit(tmp_path):
         (os.fsdecode(b"DKV_\xff"), "DKV_"),
     ],
 )
-def test_a_misspelt_variable_is_named_with_the_nearest_and_without_its_value(name, nearest):
+def test_a_misspelt_variable_warning_suggests_the_nearest_name_and_hides_the_value(name, nearest):
     (warning,) = misspelt({name: "secret", "PATH": "/bin", "DKV_ID": "n1"})
     assert (ascii(name) in warning, f"nearest is {nearest}" in warning, "secret" in warning) == (True, True, False)
 
 
-def test_the_variables_of_other_commands_and_of_kubernetes_pass():
+def test_variables_of_other_commands_and_of_kubernetes_are_not_reported_as_misspelt():
     others = ["DKV_NODES", "DKV_LOCK_NAME", "DKV_LOCK_TOKEN", "DKV_RUN_DIR", "DKV_HARNESS_PRELOAD", "DKV_COMPILE"]
     environ = dict.fromkeys(others, "1")
     for service in ("DKV", "DKV_CLIENT"):

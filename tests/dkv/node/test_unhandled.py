@@ -39,7 +39,7 @@ def raised(error, *modules):
         (ExceptionGroup("", [KeyError(), raised(AssertionError(), "dkv.kv.rows")]), True, "node"),
     ],
 )
-def test_the_traceback_decides_what_an_error_ends(error, has_transport, ends):
+def test_the_traceback_decides_whether_an_error_stops_the_node_or_only_a_connection(error, has_transport, ends):
     errors, fatal, transport = ConnectionErrors(), [], Mock()
     context = {"exception": error} | ({"transport": transport} if has_transport else {})
     handle_unhandled(errors, fatal.append, Mock(time=float), context)

@@ -20,7 +20,9 @@ from dkv.placement.flapping import FlapDamper
         (False, range(0, 200, 10), 600),
     ],
 )
-def test_the_hold_after_the_last_fault(excuses_first, faulty_at, hold_s):
+def test_a_flapping_node_is_denied_leadership_for_the_expected_time_after_its_last_fault(
+    excuses_first, faulty_at, hold_s
+):
     damper = FlapDamper(excuses_first=excuses_first)
     held_s = 0
     for now in range(1000):
@@ -33,7 +35,7 @@ def test_the_hold_after_the_last_fault(excuses_first, faulty_at, hold_s):
 @pytest.mark.parametrize(
     ("events_at", "held_until"), [([0], 30), ([0, 20], 30), ([0, 30], 90), ([0, 629], 689), ([0, 630], 660)]
 )
-def test_an_event_doubles_the_hold_only_between_the_last_hold_and_its_forgetting(events_at, held_until):
+def test_a_fault_doubles_the_hold_time_only_if_the_last_hold_is_over_but_not_forgotten(events_at, held_until):
     damper = FlapDamper(excuses_first=False, forget_s=600)
     for now in events_at:
         damper.note_event("n1", now)

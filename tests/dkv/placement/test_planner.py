@@ -92,7 +92,7 @@ def spread(counts, among):
     ("key", "hashed"),
     [("{a}x", "a"), ("x{a}{b}", "a"), ("{{a}}", "{a"), ("{}{a}", "{}{a}"), ("}a{", "}a{"), ("ü{ß}", "ß")],
 )
-def test_a_tag_is_hashed_alone(key, hashed):
+def test_the_slot_of_a_key_with_a_hash_tag_depends_only_on_the_tag(key, hashed):
     assert slot_of(key) == zlib.crc32(hashed.encode()) % 256
 
 
@@ -110,7 +110,7 @@ def test_a_slow_node_is_given_no_leadership_until_it_has_recovered():
     assert "n3" in cluster.leaders.values()
 
 
-def test_leaderships_leave_a_cut_link_and_return_once_it_is_stable():
+def test_leaderships_move_off_nodes_with_a_cut_link_and_return_once_it_is_stable():
     cluster = Cluster(3, groups=PER_NODE)
     cluster.cuts = [("n1", "n2")]
     assert cluster.settle()[0] == "move the leadership of group 1 from n1 to n3"
@@ -130,14 +130,14 @@ def test_without_balancing_a_cut_link_moves_no_leadership():
     assert cluster.settle() == []
 
 
-def test_a_slow_node_leads_if_no_other_has_all_its_links():
+def test_a_slow_node_leads_if_every_other_node_has_a_cut_link():
     cluster = Cluster(3, groups=PER_NODE)
     cluster.cuts, cluster.slow = [("n1", "n2")], ["n3"]
     cluster.settle()
     assert set(cluster.leaders.values()) == {"n3"}
 
 
-def test_leaderships_come_to_rest_with_any_two_cuts():
+def test_with_any_two_cut_links_leaderships_settle_on_replicas_with_the_fewest_cuts():
     for cuts in combinations(combinations(Cluster(5).members, 2), 2):
         cluster = Cluster(5)
         cluster.cuts = cuts
@@ -152,7 +152,7 @@ def test_a_keys_slot_never_changes():
 
 
 @pytest.mark.parametrize("seed", range(scaled(40)))
-def test_it_is_even_whoever_comes_and_goes(seed):
+def test_placement_stays_balanced_as_random_nodes_join_and_leave(seed):
     rng = random.Random(seed)
     cluster = Cluster(rng.randint(1, 8), rng.choice([AUTO, 2, 6, 9]), rng.choice([3, 5]))
     for number in range(20, 26):
@@ -180,7 +180,7 @@ def test_a_sixth_node_gets_its_share_and_nothing_else_moves(replicas, share):
     assert all(each.endswith(" to n6") for each in moved)
 
 
-def test_more_groups_take_only_their_share_of_slots():
+def test_adding_groups_moves_slots_only_to_the_new_groups():
     cluster = Cluster(6, AUTO)
     before = cluster.table.slots
     cluster.members.append("n7")
@@ -189,7 +189,7 @@ def test_more_groups_take_only_their_share_of_slots():
     assert all(old == new or new > 6 for old, new in zip(before, cluster.table.slots, strict=True))
 
 
-def test_a_silent_node_keeps_its_replicas_and_a_failed_one_only_if_nobody_can_take_them():
+def test_replicas_stay_on_a_silent_node_and_leave_a_failed_one_if_there_is_a_spare_node():
     cluster, full = Cluster(5), Cluster(5, replicas=5)
     cluster.silent = full.failed = ["n3"]
     cluster.settle(), full.settle()
@@ -218,7 +218,7 @@ def begin_a_move(cluster):
     return old, new
 
 
-def test_a_node_stays_in_the_table_until_it_has_surely_lost_its_vote():
+def test_a_node_stays_in_the_placement_table_until_its_removal_as_voter_is_confirmed():
     cluster = Cluster(5)
     old, new = begin_a_move(cluster)
     for doubt in ({"is_steady": False}, {"version": 1}, {"voters": (*old, new)}):
@@ -228,7 +228,7 @@ def test_a_node_stays_in_the_table_until_it_has_surely_lost_its_vote():
     cluster.assert_even()
 
 
-def test_a_move_to_a_node_that_dies_is_taken_back():
+def test_a_replica_move_is_reverted_when_the_target_node_fails():
     cluster = Cluster(5)
     old, new = begin_a_move(cluster)
     cluster.failed = [new]
@@ -236,7 +236,7 @@ def test_a_move_to_a_node_that_dies_is_taken_back():
     assert (after.replicas, after.adding, after.removing) == (old, (), (new,))
 
 
-def test_a_slot_that_was_moved_by_hand_stays():
+def test_rebalancing_does_not_move_back_a_manually_moved_slot():
     cluster = Cluster(5)
     cluster.table = replace(cluster.table, move=slots.move_of(cluster.table, cluster.picture(), [0], 2, ""))
     cluster.settle()
@@ -251,7 +251,7 @@ def test_large_slots_move_a_few_at_a_time():
 
 
 @pytest.mark.parametrize("seed", range(scaled(20)))
-def test_hot_slots_are_spread_and_then_rest(seed):
+def test_hot_slots_are_spread_over_the_groups_and_then_stop_moving(seed):
     cluster, rng = Cluster(5), random.Random(seed)
     for rank in range(1, 2000):
         cluster.load[rng.randrange(SLOTS)] += 1000 / rank
@@ -263,7 +263,7 @@ def test_hot_slots_are_spread_and_then_rest(seed):
 
 
 @pytest.mark.parametrize("rate", [250, 2500])
-def test_chance_moves_no_slots(rate):
+def test_random_fluctuations_of_a_uniform_load_move_no_slots(rate):
     cluster, rng = Cluster(5), random.Random(rate)
     for _ in range(20):
         counts = Counter(rng.choices(range(SLOTS), k=4 * rate))
@@ -271,20 +271,20 @@ def test_chance_moves_no_slots(rate):
         assert cluster.settle(minds_load=True) == []
 
 
-def test_one_hot_key_is_not_passed_around():
+def test_a_single_hot_slot_is_not_moved_between_groups():
     cluster = Cluster(5)
     cluster.load[7] = 10_000
     assert cluster.settle(minds_load=True) == []
 
 
-def test_without_balance_a_new_node_gets_nothing():
+def test_with_balancing_off_nothing_is_moved_to_a_new_node():
     cluster = Cluster(5)
     cluster.table = replace(cluster.table, settings=Settings(6, 3, balance=False))
     cluster.members.append("n6")
     assert cluster.settle() == []
 
 
-def test_the_roll_tells_silent_failed_and_leaving_nodes_apart():
+def test_the_report_tracker_distinguishes_silent_failed_and_draining_nodes():
     roll, well, members = ReportTracker(30), NodeReport("", True, {}, {}), ["a", "b", "c"]
     roll.drain("c", 0)
     roll.picture(members, dict.fromkeys(members, well), 0, 0)
@@ -309,13 +309,13 @@ def test_the_roll_tells_silent_failed_and_leaving_nodes_apart():
         (MoveOrder(2, source="n1", target="n2"), MembershipRefused, "already"),
     ],
 )
-def test_orders_that_cannot_be_carried_out(order, error, words):
+def test_impossible_placement_orders_are_rejected_with_an_explanation(order, error, words):
     cluster = Cluster(5)
     with pytest.raises(error, match=words):
         orders.check(cluster.table, order) or orders.shift_of(cluster.table, cluster.picture(), order)
 
 
-def test_groups_only_grow_and_flags_undo_nothing():
+def test_the_group_count_cannot_be_reduced_and_start_flags_do_not_override_settings():
     table = Cluster(3).table
     with pytest.raises(BadRequest, match="cannot be reduced"):
         orders.settings_after(table, SettingsOrder(groups=5))

@@ -17,7 +17,7 @@ from dkv.placement.table import Placement, Settings, Table
         ("abc", "abc", "ab", []),
     ],
 )
-def test_groups_at_risk(members, replicas, fit, at_risk):
+def test_groups_at_risk_are_derived_from_the_voters_and_their_health(members, replicas, fit, at_risk):
     voters = {1: tuple(members), 2: tuple(replicas)}
     table = Table({group: Placement((), nodes) for group, nodes in voters.items()}, Settings(2, len(replicas)))
     led = {group: GroupReport("a", 1, nodes, True, nodes[1:], 0, 0, 0) for group, nodes in voters.items()}
@@ -25,7 +25,7 @@ def test_groups_at_risk(members, replicas, fit, at_risk):
     assert groups_at_risk(table, reports, 3) == at_risk
 
 
-def test_a_snapshot_is_progress_unless_it_starts_over():
+def test_a_snapshot_transfer_counts_as_progress_unless_it_starts_over():
     progress = RepairProgress(0)
     for now, position, last_at in [(1, (1, 50), 1), (2, (1, 90), 2), (3, (1, 10), 2), (4, (1, 90), 2), (5, (7, 0), 5)]:
         progress.observe({"a": NodeReport("", True, {}, {}, new_replicas={2: position})}, now)

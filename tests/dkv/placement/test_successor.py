@@ -16,7 +16,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fact", FAULTS)
-def test_one_fault_outweighs_all_lesser_faults_and_the_preference(fact):
+def test_a_successor_candidates_fault_outweighs_all_lesser_faults_and_list_order(fact):
     lesser = list(FAULTS)[list(FAULTS).index(fact) + 1 :]
     preferred = Candidate("a", **{fact: FAULTS[fact]})
     other = Candidate("b", **{each: FAULTS[each] for each in lesser})

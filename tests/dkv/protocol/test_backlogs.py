@@ -22,14 +22,14 @@ def backlog(mib, group=1, leader="n1", has_snapshot=False):
     ],
 )
 @pytest.mark.parametrize("is_fixed", [False, True])
-def test_the_deadline_counts_from_the_last_progress(reports, last_progress_at, is_fixed):
+def test_a_deadline_that_is_not_fixed_counts_from_the_last_progress(reports, last_progress_at, is_fixed):
     deadline = ProgressDeadline(30, 0, is_fixed=is_fixed)
     for now, report in enumerate(reports, 1):
         deadline.observe([report], now)
     assert deadline.ends_at == (30 if is_fixed else 30 + last_progress_at)
 
 
-def test_the_progress_sums_up_a_nodes_groups():
+def test_catch_up_progress_is_summed_over_all_groups_of_a_node():
     deadline = ProgressDeadline(30, 0)
     deadline.observe([backlog(200), backlog(40, group=2)], 1)
     deadline.observe([backlog(140), backlog(32, group=2)], 2)

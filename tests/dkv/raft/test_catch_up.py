@@ -36,7 +36,7 @@ def entries_kept(stage):
     return stage[A].status().last_index - stage[A].status().first_index
 
 
-def test_a_follower_catches_up_under_a_flood_and_the_log_is_then_short_again():
+def test_a_follower_catches_up_under_heavy_writes_and_the_log_is_then_trimmed():
     stage = returning()
     flood(stage, 200)
     assert stage[A].applied_index - stage[C].applied_index < 20
@@ -44,7 +44,7 @@ def test_a_follower_catches_up_under_a_flood_and_the_log_is_then_short_again():
     stage.reckon()
 
 
-def test_the_entries_for_a_follower_that_dies_meanwhile_are_let_go_without_further_writes():
+def test_entries_kept_for_a_catching_up_follower_are_trimmed_after_it_crashes():
     stage = returning(snapshot_idle_s=1)
     stage.crash(C)
     assert entries_kept(stage) > 80
@@ -76,7 +76,7 @@ def test_a_follower_that_is_short_of_memory_trims_its_log_before_it_loads_a_snap
     stage.reckon()
 
 
-def test_a_learner_whose_window_fills_gets_each_entry_once():
+def test_a_learner_whose_send_window_fills_is_not_sent_entries_twice():
     stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
     stage.elect(A, B, C)
     flood(stage, 50)
@@ -88,7 +88,7 @@ def test_a_learner_whose_window_fills_gets_each_entry_once():
     assert stage.bytes_sent[A, D] < 1.5 * stage.bytes_sent[A, B]
 
 
-def test_entries_that_a_full_window_has_withheld_are_the_next_to_be_sent():
+def test_entries_held_back_by_a_full_send_window_are_sent_next_without_a_gap():
     """Replies arrive one at a time. Those to heartbeats confirm nothing new."""
     stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
     stage.elect(A, B, C)
@@ -102,7 +102,7 @@ def test_entries_that_a_full_window_has_withheld_are_the_next_to_be_sent():
     stage.reckon(2)
 
 
-def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
+def test_adding_a_learner_does_not_time_out_while_it_downloads_a_snapshot():
     stage = Stage(A, B, C, options=with_checkpoints(snapshot_chunk_bytes=400, learner_patience_s=0.5))
     stage.elect(A, B, C)
     for number in range(300):
@@ -119,7 +119,7 @@ def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
 
 
 @pytest.mark.slow
-def test_no_more_is_kept_than_the_limit():
+def test_the_log_kept_for_a_lagging_follower_is_limited_to_catch_up_bytes():
     stage = returning(catch_up_bytes=100_000)
     stage.isolate(C)
     sizes = [flood(stage, 10) or stage[A].status().log_bytes for _ in range(40)]
@@ -139,7 +139,7 @@ def test_no_more_is_kept_than_the_limit():
         pytest.param(0, 900, 0.01, 100, id="a chunk that is asked for again"),
     ],
 )
-def test_the_size_of_the_next_chunk(offset, grown_bytes, took_s, size_bytes):
+def test_the_next_snapshot_chunk_size_depends_on_log_growth_and_elapsed_time(offset, grown_bytes, took_s, size_bytes):
     catch_up = CatchUp(Options(snapshot_chunk_bytes=100, append_bytes=1000))
     catch_up.sent(C, SnapshotChunk(1, 20, 0, 9000, bytes(100)), 500, 0.0)
     assert catch_up.chunk_bytes(C, offset, 500 + grown_bytes, took_s) == size_bytes
@@ -149,7 +149,7 @@ def test_the_size_of_the_next_chunk(offset, grown_bytes, took_s, size_bytes):
     ("trip_s", "link_mb_per_s", "least_mb_per_s"),
     [(0.15, 1000, 20), (0.15, 30, 10), (0.15, 5, 2), (0.001, 10, 9), (0.001, 2, 1.9), (0.001, 0.5, 0.45)],
 )
-def test_chunks_fill_a_long_link_and_leave_room_on_a_narrow_one(trip_s, link_mb_per_s, least_mb_per_s):
+def test_snapshot_chunks_fill_a_high_latency_link_without_clogging_a_slow_one(trip_s, link_mb_per_s, least_mb_per_s):
     options, offset, now = Options(), 0, 0.0
     catch_up = CatchUp(options)
     for _ in range(40):
@@ -161,7 +161,7 @@ def test_chunks_fill_a_long_link_and_leave_room_on_a_narrow_one(trip_s, link_mb_
 
 
 @pytest.mark.parametrize(("trip_s", "bytes_per_s", "kib"), [(0.001, 125e3, range(64, 100)), (0.6, 1e9, [256])])
-def test_chunks_shrink_on_a_slow_link_but_not_on_a_long_one(trip_s, bytes_per_s, kib):
+def test_snapshot_chunks_shrink_on_low_bandwidth_but_not_on_high_latency(trip_s, bytes_per_s, kib):
     catch_up, offset, now = CatchUp(Options()), 0, 0.0
     for _ in range(10):
         size_bytes = catch_up.chunk_bytes(C, offset, 0, now)
@@ -171,7 +171,7 @@ def test_chunks_shrink_on_a_slow_link_but_not_on_a_long_one(trip_s, bytes_per_s,
 
 
 @pytest.mark.parametrize("is_sender_dead", [False, True])
-def test_a_snapshot_that_appends_have_overtaken_is_dropped(is_sender_dead):
+def test_a_follower_abandons_a_snapshot_that_appends_have_made_unnecessary(is_sender_dead):
     stage = Stage(A, B, C, options=with_checkpoints(snapshot_idle_s=2))
     stage.elect(A, B, C)
     flood(stage, 30)
@@ -187,7 +187,7 @@ def test_a_snapshot_that_appends_have_overtaken_is_dropped(is_sender_dead):
     stage.reckon()
 
 
-def test_a_leader_names_a_follower_whose_snapshot_does_not_arrive_until_it_does():
+def test_a_leader_lists_a_follower_as_straggler_while_its_snapshot_is_stalled():
     stage = returning()
     stage[A].state._sender.answer = lambda *_: None
     stage.run(70)
@@ -197,7 +197,7 @@ def test_a_leader_names_a_follower_whose_snapshot_does_not_arrive_until_it_does(
     assert stage[A].status().stragglers == ()
 
 
-def test_the_counts_stay_zero_until_a_follower_needs_several_small_appends():
+def test_catch_up_counters_stay_zero_until_a_follower_needs_several_small_appends():
     stage = Stage(A, B, C, options=replace(OPTIONS, append_bytes=1, window_bytes=800))
     stage.elect(A, B, C)
     stage.write(A, "larger than an append", padding=500)
@@ -212,7 +212,7 @@ def test_the_counts_stay_zero_until_a_follower_needs_several_small_appends():
     stage.reckon()
 
 
-def test_a_snapshot_that_stops_arriving_is_counted_once():
+def test_an_interrupted_snapshot_transfer_is_counted_as_retried_only_once():
     stage = returning()
     assert stage[C].status().catch_up.retried_snapshots == 0
     for _ in range(2):

@@ -15,7 +15,7 @@ NODES = st.from_regex(r"[A-Za-z0-9_-]{1,64}\.[0-9a-f]{8}", fullmatch=True)
 
 
 @given(op=st.sampled_from(["add", "rem"]), node=NODES)
-def test_these_are_the_bytes_that_pickle_writes_and_reads(op, node):
+def test_a_membership_change_is_encoded_exactly_as_pickle_encodes_it(op, node):
     command = encode_change(op, node)
     assert command == b"\x02" + pickle.dumps([op, node], 2) == b"\x02" + library_pickle.dumps([op, node])
     assert pickle.loads(command[1:]) == [op, node]
@@ -24,7 +24,7 @@ def test_these_are_the_bytes_that_pickle_writes_and_reads(op, node):
 
 
 @given(node=NODES, data=st.data())
-def test_no_other_bytes_are_taken_for_a_change(node, data):
+def test_a_modified_membership_change_decodes_only_if_it_is_still_canonical(node, data):
     command = encode_change("add", node)
     position = data.draw(st.integers(0, len(command) - 1))
     byte = data.draw(st.integers(0, 255))
@@ -57,7 +57,7 @@ def test_no_other_bytes_are_taken_for_a_change(node, data):
         encode_change("add", A).replace(b"\x0a\x00\x00\x00", b"\x0b\x00\x00\x00"),
     ],
 )
-def test_anything_but_the_canonical_encoding_is_refused(command):
+def test_a_membership_change_in_a_non_canonical_encoding_is_refused(command):
     with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(command)
 
@@ -73,7 +73,7 @@ def test_anything_but_the_canonical_encoding_is_refused(command):
         ("add", ""),
     ],
 )
-def test_what_cannot_be_a_change_is_not_encoded(op, node):
+def test_encoding_an_invalid_membership_change_raises_value_error(op, node):
     with pytest.raises(ValueError, match="invalid membership change"):
         encode_change(op, node)
 
@@ -93,20 +93,20 @@ def changes(*pairs, first_index=2):
         ((A, B), [("add", B), ("rem", C)], (A, B)),
     ],
 )
-def test_the_voters_are_the_sum_of_the_changes(base, pairs, voters):
+def test_fold_applies_all_membership_changes_to_the_base_voters(base, pairs, voters):
     entries = [*GENESIS, *changes(*pairs), Entry(b"\x00x", 99, 1)]
     assert fold(base, entries) == voters
 
 
 @given(st.lists(st.tuples(st.sampled_from(["add", "rem"]), st.sampled_from([A, B, C])), max_size=12), st.data())
-def test_repeating_the_last_changes_changes_no_voter(pairs, data):
+def test_reapplying_the_latest_membership_changes_leaves_the_voters_unchanged(pairs, data):
     entries = changes(*pairs)
     after = fold((A,), entries)
     repeated = data.draw(st.integers(0, len(entries)))
     assert set(fold(after, entries[repeated:])) == set(after)
 
 
-def test_voters_at_an_index_ignore_what_comes_later():
+def test_voters_at_an_index_ignores_later_membership_changes():
     entries = [*GENESIS, *changes(("add", B), ("add", C), ("rem", A))]
     assert [voters_at((A,), entries, index) for index in (0, 1, 2, 3, 4)] == [
         (A,), (A,), (A, B), (A, B, C), (B, C),

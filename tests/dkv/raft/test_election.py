@@ -56,7 +56,7 @@ class Stand:
 PRE_VOTE = PreVote(TERM, TERM + 1, 3, TERM)
 
 
-def test_a_timer_that_ran_out_asks_every_voter_and_changes_nothing():
+def test_an_election_timeout_sends_pre_votes_to_all_voters_without_campaigning():
     stand = Stand()
     assert stand.step_when_due() == []
     assert stand.sent == [(B, PRE_VOTE), (C, PRE_VOTE)]
@@ -81,7 +81,7 @@ def test_a_pre_vote_of_a_majority_begins_the_election(reply, campaigns):
 
 
 @pytest.mark.parametrize("role", ["leader", "learner"])
-def test_who_leads_or_does_not_vote_never_stands(role):
+def test_a_leader_or_a_non_voter_never_starts_an_election(role):
     stand = Stand(leader=A) if role == "leader" else Stand((B, C), leader=B)
     stand.candidate.on_timeout_now(stand.library.leader, TimeoutNow(TERM))
     assert stand.step_when_due() == []
@@ -91,7 +91,7 @@ def test_who_leads_or_does_not_vote_never_stands(role):
     assert stand.step() == [], "nor later, when it may"
 
 
-def test_a_lone_voter_stands_at_once_and_needs_no_link():
+def test_a_sole_voter_campaigns_immediately_without_any_link():
     stand = Stand((A,))
     stand.up = False
     assert stand.step() == [("campaign",)]
@@ -99,7 +99,7 @@ def test_a_lone_voter_stands_at_once_and_needs_no_link():
     assert recovered_slowly.step(slept_s=5.0) == [("campaign",)]
 
 
-def test_without_a_link_nobody_stands():
+def test_a_node_without_any_link_does_not_campaign_even_after_winning_a_pre_vote():
     stand = Stand()
     stand.step_when_due()
     stand.candidate.on_pre_vote_reply(B, PreVoteReply(TERM, TERM + 1, True))
@@ -107,7 +107,7 @@ def test_without_a_link_nobody_stands():
     assert stand.step() == []
 
 
-def test_after_a_long_sleep_the_timer_begins_anew():
+def test_the_election_timer_restarts_after_a_long_process_pause():
     stand = Stand()
     stand.time = stand.elections.deadline + 5
     assert stand.step(slept_s=OPTIONS.election_timeout_min_s) == []
@@ -126,7 +126,7 @@ def test_after_a_long_sleep_the_timer_begins_anew():
         pytest.param(PreVote(TERM - 1, TERM, 3, TERM), False, id="for a term that is there already"),
     ],
 )
-def test_a_pre_vote_is_answered_by_the_logs(request_, granted):
+def test_a_pre_vote_is_granted_or_refused_by_comparing_the_logs(request_, granted):
     stand = Stand()
     stand.candidate.on_pre_vote(B, request_)
     assert stand.sent == [(B, PreVoteReply(TERM, request_.next_term, granted))]
@@ -134,7 +134,7 @@ def test_a_pre_vote_is_answered_by_the_logs(request_, granted):
 
 
 @pytest.mark.parametrize("loyal_to", [A, B])
-def test_whoever_has_a_leader_refuses_pre_votes_and_votes(loyal_to):
+def test_a_node_with_a_leader_refuses_pre_votes_and_votes_except_for_a_transfer(loyal_to):
     stand = Stand(leader=loyal_to)
     if loyal_to == B:
         stand.candidate.heard_leader()
@@ -147,13 +147,13 @@ def test_whoever_has_a_leader_refuses_pre_votes_and_votes(loyal_to):
     assert stand.library.take_calls() == [("deliver", C, wanted)], "the leader itself asked for this election"
 
 
-def test_without_a_leader_a_vote_request_is_the_librarys_to_judge():
+def test_without_a_leader_a_vote_request_is_passed_on_to_pysyncobj():
     stand, request = Stand(), RequestVote(TERM + 1, 3, TERM, transfer=False)
     stand.candidate.on_request_vote(C, request)
     assert stand.library.take_calls() == [("deliver", C, request)]
 
 
-def test_each_voters_vote_reaches_the_library_once():
+def test_each_voters_vote_is_passed_to_pysyncobj_only_once():
     stand = Stand()
     for sender, vote in ((B, Vote(TERM)), (B, Vote(TERM)), (C, Vote(TERM - 1))):
         stand.candidate.on_vote(sender, vote)
@@ -163,13 +163,13 @@ def test_each_voters_vote_reaches_the_library_once():
 @pytest.mark.parametrize(
     ("sender", "term", "stands"), [(B, TERM, True), (C, TERM, False), (B, TERM - 1, False), (B, TERM + 1, False)]
 )
-def test_only_the_present_leader_may_tell_to_stand(sender, term, stands):
+def test_timeout_now_starts_an_election_only_if_sent_by_the_current_leader(sender, term, stands):
     stand = Stand(leader=B)
     stand.candidate.on_timeout_now(sender, TimeoutNow(term))
     assert stand.step() == ([("campaign",)] if stands else [])
 
 
-def test_requests_of_a_transfer_say_so_and_those_after_it_do_not():
+def test_vote_requests_carry_the_transfer_flag_only_during_a_leadership_transfer():
     stand = Stand(leader=B)
     request = RequestVote(TERM + 1, 3, TERM, transfer=False)
     stand.candidate.sends(C, request)
@@ -181,7 +181,7 @@ def test_requests_of_a_transfer_say_so_and_those_after_it_do_not():
     assert [message.transfer for _, message in stand.sent] == [False, True, False]
 
 
-def test_a_vote_that_is_given_puts_ones_own_candidacy_off():
+def test_granting_a_vote_restarts_the_election_timer():
     stand = Stand()
     stand.time += 50
     stand.candidate.sends(B, Vote(TERM))
@@ -198,7 +198,7 @@ def test_a_vote_that_is_given_puts_ones_own_candidacy_off():
         pytest.param(B, TERM, False, id="no higher one"),
     ],
 )
-def test_higher_terms_are_adopted_from_those_who_have_a_say(sender, term, adopted):
+def test_a_higher_term_is_adopted_only_from_nodes_of_the_group(sender, term, adopted):
     stand = Stand()
     stand.learners.attach(D)
     stand.candidate.on_higher_term(sender, term)
@@ -207,7 +207,7 @@ def test_higher_terms_are_adopted_from_those_who_have_a_say(sender, term, adopte
 
 
 @pytest.mark.parametrize(("term", "refused"), [(TERM - 1, True), (TERM, False), (TERM + 1, False)])
-def test_the_sender_of_an_old_term_is_told_that_its_time_is_over(term, refused):
+def test_a_message_with_an_old_term_is_refused_with_a_higher_term_reply(term, refused):
     stand = Stand()
     assert stand.candidate.refuses_old(B, term) is refused
     assert stand.sent == ([(B, HigherTerm(TERM))] if refused else [])
@@ -240,7 +240,7 @@ def test_a_majority_is_more_than_half_of_the_voters(agreeing, voters, expected):
     assert is_majority(agreeing, voters) is expected
 
 
-def test_time_outs_are_spread_over_the_whole_range_and_replay_from_a_seed():
+def test_election_timeouts_cover_the_whole_range_and_are_reproducible_from_a_seed():
     timer, drawn = elections(), []
     assert NOW + LOW_S <= timer.deadline <= NOW + HIGH_S, "armed from the beginning"
     for _ in range(1000):
@@ -254,7 +254,7 @@ def test_time_outs_are_spread_over_the_whole_range_and_replay_from_a_seed():
     assert again.deadline - NOW == drawn[0]
 
 
-def test_a_leader_that_is_heard_puts_the_election_off_and_ends_a_pre_vote():
+def test_contact_from_the_leader_restarts_the_election_timer_and_cancels_a_pre_vote():
     timer = elections()
     timer.begin_pre_vote(2, A, NOW)
     timer.granted(2, B)
@@ -268,14 +268,14 @@ def test_a_leader_that_is_heard_puts_the_election_off_and_ends_a_pre_vote():
     ("heard_ago_s", "loyal"),
     [(0.0, True), (LOW_S * 0.99, True), (LOW_S * 1.01, False), (float("inf"), False)],
 )
-def test_loyalty_lasts_for_the_minimum_timeout(heard_ago_s, loyal):
+def test_votes_are_refused_for_the_minimum_election_timeout_after_leader_contact(heard_ago_s, loyal):
     timer = elections()
     if heard_ago_s != float("inf"):
         timer.heard_leader(NOW - heard_ago_s)
     assert timer.refuses_votes(NOW) is loyal
 
 
-def test_a_leader_whose_process_ended_is_mourned_for_a_jitter_only():
+def test_an_election_is_due_after_only_a_short_jitter_when_the_leaders_process_ends():
     timer, deadlines = elections(), set()
     for _ in range(20):
         timer.heard_leader(NOW)
@@ -287,14 +287,14 @@ def test_a_leader_whose_process_ended_is_mourned_for_a_jitter_only():
     assert len(deadlines) == 20
 
 
-def test_losing_the_leader_never_puts_an_election_off():
+def test_losing_the_leader_never_postpones_the_election_deadline():
     timer = elections()
     timer.deadline = NOW - 1
     timer.lost_leader(NOW)
     assert timer.deadline == NOW - 1
 
 
-def test_a_pre_vote_runs_the_timer_anew_for_the_next_try():
+def test_starting_a_pre_vote_restarts_the_election_timer():
     timer = elections()
     timer.begin_pre_vote(2, A, NOW + 50)
     assert NOW + 50 + LOW_S <= timer.deadline <= NOW + 50 + HIGH_S
@@ -330,14 +330,14 @@ def test_a_new_pre_vote_forgets_the_grants_of_the_last():
     assert not timer.pre_vote_won((A, B, C))
 
 
-def test_without_a_pre_vote_nothing_is_won():
+def test_a_grant_without_a_running_pre_vote_does_not_win_one():
     timer = elections()
     timer.granted(2, B)
     assert not timer.pre_vote_won((A,))
 
 
 @pytest.mark.parametrize(("sender", "term", "is_lost"), [(B, TERM, True), (B, TERM - 1, False), (C, TERM, False)])
-def test_a_pre_vote_of_the_leader_itself_says_that_it_has_stepped_down(sender, term, is_lost):
+def test_a_pre_vote_from_the_current_leader_is_treated_as_loss_of_the_leader(sender, term, is_lost):
     stand = Stand(leader=B)
     stand.candidate.heard_leader()
     stand.candidate.on_pre_vote(sender, PreVote(term, term + 1, 3, TERM))
@@ -345,7 +345,7 @@ def test_a_pre_vote_of_the_leader_itself_says_that_it_has_stepped_down(sender, t
 
 
 @pytest.mark.parametrize(("last_index", "gives_way"), [(3, False), (4, True)])
-def test_of_two_followers_that_stand_at_once_one_gives_way_and_only_once(last_index, gives_way):
+def test_one_of_two_followers_with_simultaneous_pre_votes_yields_but_only_once(last_index, gives_way):
     stand = Stand(leader=C)
     stand.elections.lost_leader(stand.time)
     for wanted in (gives_way, False):

@@ -57,7 +57,7 @@ OURS = {WHOLE: 3, COMPACTED: 11, COMMITTED: 3}
         pytest.param(COMPACTED, append(9, 3, [3, 3, 5], 12), append(11, 3, [5], 12), 12, id="conflict above our base"),
     ],
 )
-def test_an_append_is_shown_from_its_first_difference(log, message, shown, proven):
+def test_an_append_is_passed_to_pysyncobj_from_the_first_entry_that_differs(log, message, shown, proven):
     assert Guard(A).judge_append(message, log, OURS[log]) == Judged(shown, proven, mismatch=False)
 
 
@@ -69,7 +69,7 @@ def test_an_append_is_shown_from_its_first_difference(log, message, shown, prove
         pytest.param(COMPACTED, append(13, 4, [], 13), id="a gap behind a compacted log"),
     ],
 )
-def test_a_mismatch_is_shown_as_it_is_and_proves_nothing(log, message):
+def test_an_append_that_does_not_match_the_log_is_flagged_and_passed_on_unchanged(log, message):
     judged = Guard(A).judge_append(message, log, OURS[log])
     assert judged.mismatch
     assert judged.message is message
@@ -85,7 +85,7 @@ def test_a_mismatch_is_shown_as_it_is_and_proves_nothing(log, message):
         pytest.param(COMPACTED, append(8, 2, [3, 3, 5]), 11, id="another entry behind the base"),
     ],
 )
-def test_a_contradiction_of_what_is_committed_ends_the_process(log, message, index):
+def test_an_append_that_contradicts_a_committed_entry_is_fatal(log, message, index):
     with pytest.raises(FatalError, match=f"contradicts entry {index}, which is committed here.*only copy.*dkv restore"):
         Guard(A).judge_append(message, log, OURS[log])
 
@@ -105,7 +105,7 @@ class Kinds:
         pytest.param([Entry(Kinds.REGULAR, 5, 3), Entry(NO_OP, 6, 4), Entry(Kinds.CHANGE, 7, TERM)], id="each kind"),
     ],
 )
-def test_entries_that_follow_each_other_pass(entries):
+def test_consecutive_entries_pass_the_append_check(entries):
     Guard(A).check_entries(AppendEntries(TERM, 4, 3, 0, entries))
 
 
@@ -127,7 +127,7 @@ def test_entries_that_follow_each_other_pass(entries):
         ),
     ],
 )
-def test_entries_that_the_library_must_not_see_are_refused(entries, diagnosis):
+def test_an_append_with_invalid_entries_is_refused_before_it_reaches_pysyncobj(entries, diagnosis):
     with pytest.raises(BadMessage, match=diagnosis):
         Guard(A).check_entries(AppendEntries(TERM, 4, 3, 0, entries))
 
@@ -144,7 +144,7 @@ JUDGED = Judged(append(5, 2), 7, mismatch=False)
         pytest.param((5, True, False), None, (5, True, False), id="no append is being answered"),
     ],
 )
-def test_a_reply_claims_no_more_than_it_may(reply, judged, sent):
+def test_an_append_reply_acknowledges_no_more_than_the_append_has_proven(reply, judged, sent):
     assert Guard(A).judge_reply(AppendReply(TERM, *reply), judged, 3) == AppendReply(TERM, *sent)
 
 
@@ -157,11 +157,11 @@ def test_a_reply_claims_no_more_than_it_may(reply, judged, sent):
         pytest.param(TERM, D, False, id="of a stranger"),
     ],
 )
-def test_only_answers_to_this_leadership_count(term, sender, accepted):
+def test_only_append_replies_from_followers_in_the_current_term_are_accepted(term, sender, accepted):
     assert Guard(A).accepts_reply(AppendReply(term, 5, True, False), sender, TERM, {B, C}) is accepted
 
 
-def test_one_voter_has_one_vote_a_term():
+def test_each_voters_vote_is_counted_once_and_only_in_the_current_term():
     guard = Guard(A)
     ballots = [(5, B), (5, B), (5, C), (5, B), (4, C), (6, C)]
     counted = [ballot for ballot in ballots if guard.accepts_vote(*ballot, 5)]
@@ -179,7 +179,7 @@ def test_one_voter_has_one_vote_a_term():
         pytest.param(3, 9, 3, False, id="applied already"),
     ],
 )
-def test_only_a_snapshot_that_is_news_is_wanted(index, term, applied, wanted):
+def test_a_snapshot_is_accepted_only_if_the_follower_lacks_its_last_entry(index, term, applied, wanted):
     assert Guard(A).wants_snapshot(Entry(b"\x00", index, term), WHOLE, applied) is wanted
 
 
@@ -198,7 +198,7 @@ def histories(draw):
 
 
 @given(histories())
-def test_with_the_guard_before_it_the_library_does_what_figure_2_says(history):
+def test_pysyncobj_behind_the_guard_handles_appends_as_figure_2_of_the_raft_paper(history):
     leader, ours, commit, start, end, leader_commit = history
     message = append(start, leader[start], leader[start + 1 : end + 1], leader_commit)
     judged = Guard(A).judge_append(message, Terms(*ours), commit)
@@ -218,7 +218,9 @@ def test_with_the_guard_before_it_the_library_does_what_figure_2_says(history):
     ("acknowledged_index", "term", "is_damaged"),
     [(0, 2, False), (3, TERM, False), (5, TERM, False), (6, TERM, True), (3, TERM - 1, True)],
 )
-def test_a_log_must_bear_out_what_the_leader_remembers(acknowledged_index, term, is_damaged):
+def test_a_log_missing_entries_that_it_once_acknowledged_is_reported_as_rolled_back(
+    acknowledged_index, term, is_damaged
+):
     message = AppendEntries(TERM, 7, TERM, 0, [], acknowledged_index=acknowledged_index)
     with pytest.raises(Damaged, match="rolled back") if is_damaged else nullcontext():
         Guard(A).check_memory(message, WHOLE, term)

@@ -242,14 +242,14 @@ TURN = ["hand over", "tick", "commit"]
 
 
 @pytest.mark.asyncio
-async def test_nothing_leaves_before_the_commit(scene: Scene) -> None:
+async def test_a_turn_sends_replies_only_after_the_disk_commit(scene: Scene) -> None:
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
     await scene.wait(lambda: scene.host.turns == 2)
     assert scene.diary == ["receive n2.bb", *TURN, "send n2.bb 1", "settle"]
 
 
 @pytest.mark.asyncio
-async def test_what_promises_nothing_leaves_while_the_disk_writes(scene: Scene) -> None:
+async def test_messages_that_need_no_durability_are_sent_before_the_disk_commit(scene: Scene) -> None:
     scene.replica.early.append(("n3.cc", HigherTerm(term=3)))
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
     await scene.wait(lambda: scene.host.turns == 2)
@@ -257,7 +257,7 @@ async def test_what_promises_nothing_leaves_while_the_disk_writes(scene: Scene) 
 
 
 @pytest.mark.asyncio
-async def test_the_points_of_a_turn() -> None:
+async def test_a_turn_passes_the_send_and_answer_fault_points_in_order() -> None:
     scene = Scene(with_points=True)
     await scene.fresh()
     scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
@@ -268,7 +268,7 @@ async def test_the_points_of_a_turn() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_arrives_before_a_turn_shares_it_in_order(scene: Scene) -> None:
+async def test_events_queued_before_a_turn_are_handled_in_order_with_one_commit(scene: Scene) -> None:
     async def links() -> None:
         scene.host.peer_up("n2.bb")
         scene.host.deliver("n2.bb", GROUP, encode(HigherTerm(term=3)))
@@ -283,7 +283,7 @@ async def test_what_arrives_before_a_turn_shares_it_in_order(scene: Scene) -> No
 
 
 @pytest.mark.asyncio
-async def test_a_turn_follows_while_there_is_more_to_do(scene: Scene) -> None:
+async def test_the_host_runs_further_turns_only_while_a_replica_has_more_work(scene: Scene) -> None:
     scene.replica.busy_turns = 3
     scene.host.wake()
     await scene.wait(lambda: scene.host.turns == 5)
@@ -302,7 +302,7 @@ async def test_a_turn_touches_only_groups_with_work(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_group_goes_only_when_its_files_are_at_rest(scene: Scene) -> None:
+async def test_a_group_is_removed_only_after_background_file_work_has_finished(scene: Scene) -> None:
     may_end = threading.Event()
     scene.replica.close = lambda error: scene.diary.append("close") or ()
     scene.host.background(may_end.wait, lambda outcome: scene.diary.append("flushed"), GROUP)
@@ -317,7 +317,7 @@ async def test_a_group_goes_only_when_its_files_are_at_rest(scene: Scene) -> Non
 
 
 @pytest.mark.asyncio
-async def test_what_waited_for_a_group_goes_with_it(scene: Scene) -> None:
+async def test_removing_a_group_fails_its_queued_requests_and_spares_other_groups(scene: Scene) -> None:
     other, moved = FakeReplica([]), ShuttingDown("It moves.")
     other.group, scene.replica.close = 2, lambda error: ()
     scene.host.add(other, FakeSource())
@@ -334,7 +334,7 @@ async def test_what_waited_for_a_group_goes_with_it(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_groups_come_and_go_while_a_slow_disk_is_always_busy(
+async def test_groups_can_be_added_and_removed_while_a_slow_disk_is_always_busy(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
@@ -351,7 +351,7 @@ async def test_groups_come_and_go_while_a_slow_disk_is_always_busy(
 
 
 @pytest.mark.asyncio
-async def test_a_timer_brings_a_turn(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_expired_replica_timer_triggers_a_turn(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     timers = iter([MonotonicClock().now() + 0.02])
     monkeypatch.setattr(scene.replica, "next_timer", lambda: next(timers, float("inf")))
     scene.host.wake()
@@ -360,7 +360,7 @@ async def test_a_timer_brings_a_turn(scene: Scene, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.asyncio
-async def test_garbage_is_refused_and_counted(scene: Scene) -> None:
+async def test_malformed_frames_and_frames_for_unknown_groups_are_refused_and_counted(scene: Scene) -> None:
     for _ in range(2):
         scene.host.deliver("n2.bb", GROUP, b"\x80\x04K\x01.")
     scene.host.deliver("n2.bb", 99, encode(HigherTerm(term=3)))
@@ -382,7 +382,9 @@ async def test_a_full_inbox_drops_frames(scene: Scene, monkeypatch: pytest.Monke
 
 
 @pytest.mark.asyncio
-async def test_a_full_disk_stalls_and_then_goes_on(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_stalls_the_turn_until_a_retried_commit_succeeds(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(host_module, "STALL_RETRY_S", 0.02)
     scene.storage.errors = [DiskFull("full")] * 3
     write = asyncio.ensure_future(scene.host.add_voter(GROUP, "n3.cc", soon()))
@@ -401,7 +403,7 @@ async def test_a_full_disk_stalls_and_then_goes_on(scene: Scene, monkeypatch: py
 
 
 @pytest.mark.asyncio
-async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
+async def test_the_event_loop_is_not_blocked_by_commits_to_a_disk_known_to_be_slow(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
@@ -423,7 +425,7 @@ async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
 
 
 @pytest.mark.asyncio
-async def test_a_commit_beside_a_busy_loop_is_checked_on_the_loop(
+async def test_a_slow_threaded_commit_under_cpu_contention_is_remeasured_on_the_event_loop(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at_once = {"COMMIT_S_MAX": -1.0, "CONTENDED_SHARE": 1e-6, "CHECK_FACTOR": 0.0, "CHECK_INTERVAL_S_MIN": 0.0}
@@ -469,7 +471,7 @@ async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: p
 
 
 @pytest.mark.asyncio
-async def test_an_earlier_entry_is_answered_and_announced_while_a_slow_commit_runs(scene: Scene) -> None:
+async def test_an_append_reply_releases_earlier_entries_while_a_slow_commit_runs(scene: Scene) -> None:
     scene.host.flush_times.quickest_s = 0.002
     scene.storage.may_end.clear()
     scene.host.wake()
@@ -496,7 +498,7 @@ async def test_a_turn_that_writes_nothing_needs_no_thread(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_reads_are_served_between_turns_without_one(scene: Scene) -> None:
+async def test_reads_are_served_without_running_a_turn(scene: Scene) -> None:
     scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbe(1, 8)))
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbeReply(1, 7)))
     scene.host.wake_reads(GROUP)
@@ -505,7 +507,7 @@ async def test_reads_are_served_between_turns_without_one(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_read_of_a_term_that_is_not_on_disk_gets_a_turn(scene: Scene) -> None:
+async def test_a_read_triggers_a_turn_if_the_current_term_is_not_yet_on_disk(scene: Scene) -> None:
     scene.replica.is_term_durable = False
     scene.host.wake_reads(GROUP)
     await scene.wait(lambda: scene.host.turns == 2)
@@ -513,7 +515,7 @@ async def test_a_read_of_a_term_that_is_not_on_disk_gets_a_turn(scene: Scene) ->
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("commits", [False, True])
-async def test_a_reply_to_an_append_causes_a_turn_only_if_that_commits(scene: Scene, commits: bool) -> None:
+async def test_an_append_reply_triggers_a_turn_only_if_it_commits_an_entry(scene: Scene, commits: bool) -> None:
     scene.replica.needs_turn = lambda: commits
     scene.host.deliver("n2.bb", GROUP, encode(AppendReply(1, 5, success=True, reset=False)))
     assert scene.diary == ["receive n2.bb"]
@@ -533,7 +535,9 @@ async def test_a_broken_invariant_between_turns_ends_the_node(scene: Scene) -> N
 
 
 @pytest.mark.asyncio
-async def test_a_slow_disk_that_fails_ends_the_node_too(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_fatal_error_in_a_threaded_commit_to_a_slow_disk_stops_the_node(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(flush_times, "COMMIT_S_MAX", -1.0)
     scene.storage.wrote = True
     scene.host.wake()
@@ -549,7 +553,9 @@ async def applied(scene: Scene, index: int, deadline: float) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_nearly_full_disk_refuses_writes_but_not_reads(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_nearly_full_disk_refuses_sets_but_allows_deletes_and_reads(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     scene.storage.free = 999
     with pytest.raises(NoSpace, match="sets are refused until there is room, deletes still work"):
@@ -559,7 +565,9 @@ async def test_a_nearly_full_disk_refuses_writes_but_not_reads(scene: Scene, mon
 
 
 @pytest.mark.asyncio
-async def test_the_log_becomes_sparing_though_nobody_writes_here(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_storage_enters_space_saving_mode_on_a_nearly_full_disk_without_client_writes(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A follower: nobody asks it whether there is room."""
     monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     for free, sparing in ((999, True), (1 << 30, False)):
@@ -570,7 +578,7 @@ async def test_the_log_becomes_sparing_though_nobody_writes_here(scene: Scene, m
 
 
 @pytest.mark.asyncio
-async def test_the_room_is_looked_at_again_after_so_many_bytes(scene: Scene) -> None:
+async def test_free_space_is_checked_again_after_check_bytes_have_been_written(scene: Scene) -> None:
     scene.host.space.check()
     scene.storage.free = 999
     scene.host.space.check(disk_space.CHECK_BYTES)
@@ -578,7 +586,7 @@ async def test_the_room_is_looked_at_again_after_so_many_bytes(scene: Scene) -> 
         scene.host.space.check(1)
 
 
-def test_what_is_too_large_for_the_rest_of_a_disk_leaves_room_for_others() -> None:
+def test_a_write_too_large_for_the_free_space_does_not_block_smaller_writes() -> None:
     disk = FakeStorage([])
     disk.free = 2000
     room = disk_space.Space(disk, MonotonicClock()).room
@@ -601,14 +609,18 @@ def test_what_is_too_large_for_the_rest_of_a_disk_leaves_room_for_others() -> No
         pytest.param(5000, 4000, Room.DELETES, Room.ALL, id="deletes have made it small enough"),
     ],
 )
-def test_what_there_is_room_for(free: int, checkpoint: int, before: Room, room: Room) -> None:
+def test_allowed_operations_depend_on_free_space_checkpoint_size_and_previous_state(
+    free: int, checkpoint: int, before: Room, room: Room
+) -> None:
     assert room_on(free, 1000, checkpoint, before) is room
 
 
 @pytest.mark.parametrize("error", [FatalError("fsync lied"), AssertionError("two leaders"), KeyError("bug")])
 @pytest.mark.parametrize("where", ["tick", "commit"])
 @pytest.mark.asyncio
-async def test_a_broken_node_dies_in_silence(scene: Scene, error: Exception, where: str) -> None:
+async def test_a_fatal_error_in_a_turn_stops_the_node_without_sending_any_message(
+    scene: Scene, error: Exception, where: str
+) -> None:
     if where == "tick":
         scene.replica.broken = error
     else:
@@ -623,7 +635,7 @@ async def test_a_broken_node_dies_in_silence(scene: Scene, error: Exception, whe
 
 
 @pytest.mark.asyncio
-async def test_deadlines_tell_whether_it_may_have_happened(scene: Scene) -> None:
+async def test_a_timed_out_change_has_unknown_outcome_and_a_timed_out_read_is_not_applied(scene: Scene) -> None:
     scene.replica.answers = False
     now = MonotonicClock().now()
     with pytest.raises(Timeout) as write:
@@ -636,7 +648,7 @@ async def test_deadlines_tell_whether_it_may_have_happened(scene: Scene) -> None
 
 
 @pytest.mark.asyncio
-async def test_what_was_never_appended_times_out_as_not_applied(scene: Scene) -> None:
+async def test_a_request_queued_during_a_disk_stall_times_out_as_not_applied(scene: Scene) -> None:
     scene.storage.errors = [DiskFull("full")] * 10_000
     scene.host.wake()
     await scene.wait(lambda: scene.host.phase is Phase.STALLED)
@@ -646,7 +658,7 @@ async def test_what_was_never_appended_times_out_as_not_applied(scene: Scene) ->
 
 
 @pytest.mark.asyncio
-async def test_background_work_is_delivered_in_a_turn(scene: Scene) -> None:
+async def test_results_and_errors_of_background_work_are_delivered_in_a_turn(scene: Scene) -> None:
     def fail() -> None:
         raise OSError("no")
 
@@ -661,7 +673,7 @@ async def test_background_work_is_delivered_in_a_turn(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_stop_leaves_nobody_waiting(scene: Scene) -> None:
+async def test_stopping_the_host_fails_pending_requests_and_runs_no_more_turns(scene: Scene) -> None:
     scene.replica.answers = False
     write = asyncio.ensure_future(scene.host.add_voter(GROUP, "n3.cc", soon()))
     await scene.wait(lambda: scene.host.turns == 2)
@@ -676,7 +688,7 @@ async def test_stop_leaves_nobody_waiting(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_those_who_follow_a_turn_are_called_after_it_settled(scene: Scene) -> None:
+async def test_after_turn_callbacks_run_after_the_turn_has_settled(scene: Scene) -> None:
     scene.host.after_turn.append(lambda: scene.diary.append("after"))
     scene.host.wake()
     await scene.wait(lambda: "after" in scene.diary)
@@ -691,7 +703,9 @@ def stopped_clock(scene: Scene) -> SimpleNamespace:
 
 @pytest.mark.parametrize(("pass_s", "passes"), [(0.0, LINGER_PASSES_MAX), (0.02, 2)])
 @pytest.mark.asyncio
-async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(scene: Scene, pass_s, passes) -> None:
+async def test_a_turn_is_delayed_while_writes_keep_arriving_but_only_up_to_a_limit(
+    scene: Scene, pass_s, passes
+) -> None:
     clock = stopped_clock(scene)
     scene.host.wake()
     for _ in range(passes + 1):
@@ -703,7 +717,7 @@ async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(sce
 
 
 @pytest.mark.asyncio
-async def test_a_turn_lingers_over_one_pass_without_a_write_and_not_over_two(scene: Scene) -> None:
+async def test_a_delayed_turn_starts_after_two_event_loop_passes_without_a_write(scene: Scene) -> None:
     stopped_clock(scene)
     scene.host.wake()
     scene.host.linger()
@@ -715,7 +729,7 @@ async def test_a_turn_lingers_over_one_pass_without_a_write_and_not_over_two(sce
 
 
 @pytest.mark.asyncio
-async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) -> None:
+async def test_a_read_probe_is_answered_without_a_turn_unless_a_full_disk_stalls_the_node(scene: Scene) -> None:
     scene.replica.term = 1
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 1)))
     assert scene.diary == ["send n2.bb 1"]
@@ -728,7 +742,7 @@ async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) 
 
 
 @pytest.mark.asyncio
-async def test_who_need_not_hear_of_each_entry_hears_of_a_turn_that_was_asked_for(scene: Scene) -> None:
+async def test_now_and_then_callbacks_run_after_an_explicitly_requested_turn(scene: Scene) -> None:
     scene.host.now_and_then.append(lambda: scene.diary.append("now and then"))
     scene.host.wake()
     await scene.wait(lambda: "now and then" in scene.diary)
@@ -745,7 +759,9 @@ async def test_who_need_not_hear_of_each_entry_hears_of_a_turn_that_was_asked_fo
     ],
 )
 @pytest.mark.asyncio
-async def test_which_unfinished_frames_count_as_contact(scene, group, message, counts):
+async def test_a_partly_received_frame_counts_as_contact_only_if_it_is_an_append_or_snapshot(
+    scene, group, message, counts
+):
     scene.host.channels[99] = SimpleNamespace()
     scene.host.arriving("n2", group, encode(message)[:2])
     scene.host.wake()

@@ -120,7 +120,7 @@ async def scene() -> AsyncIterator[Scene]:
 
 
 @pytest.mark.asyncio
-async def test_a_jump_makes_due_what_lay_hours_ahead(scene: Scene) -> None:
+async def test_a_forward_clock_jump_fires_a_timer_that_was_hours_away(scene: Scene) -> None:
     await scene.sleep_until(10_000.0)
     scene.start_counting()
     scene.faults.set({"monotonic": {"jump_s": 10_001.0}})
@@ -129,7 +129,7 @@ async def test_a_jump_makes_due_what_lay_hours_ahead(scene: Scene) -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_fast_clock_wakes_early_also_when_the_timer_was_set_before(scene: Scene) -> None:
+async def test_speeding_up_the_clock_fires_an_already_set_timer_early(scene: Scene) -> None:
     await scene.sleep_until(200.0)
     scene.start_counting()
     scene.faults.set({"monotonic": {"rate": 100.0}})
@@ -137,7 +137,7 @@ async def test_a_fast_clock_wakes_early_also_when_the_timer_was_set_before(scene
 
 
 @pytest.mark.asyncio
-async def test_a_slow_clock_wakes_late(scene: Scene) -> None:
+async def test_a_slowed_clock_fires_the_timer_late(scene: Scene) -> None:
     scene.faults.set({"monotonic": {"rate": 0.1}})
     await scene.sleep_until(0.02)
     scene.start_counting()
@@ -145,7 +145,7 @@ async def test_a_slow_clock_wakes_late(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_jump_back_stops_the_clock_and_the_timer_waits_for_it(scene: Scene) -> None:
+async def test_a_backward_clock_jump_delays_the_timer(scene: Scene) -> None:
     await scene.sleep_until(0.05)
     scene.start_counting()
     scene.faults.set({"monotonic": {"jump_s": -0.3}})

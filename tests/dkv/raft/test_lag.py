@@ -9,7 +9,7 @@ from dkv.raft.lag import Lag
 
 
 @pytest.mark.parametrize(("applied_index", "current_at"), [(89, -inf), (90, 1), (99, 1), (100, 2)])
-def test_a_state_is_as_current_as_the_commit_index_that_it_has_reached(applied_index, current_at):
+def test_a_followers_state_is_current_as_of_the_last_commit_index_it_has_applied(applied_index, current_at):
     lag = Lag()
     lag.heard(90, 0, 1.0)
     lag.heard(100, 0, 2.0)
@@ -17,7 +17,7 @@ def test_a_state_is_as_current_as_the_commit_index_that_it_has_reached(applied_i
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_follower_that_always_trails_is_never_taken_for_fresher_than_it_is_nor_for_much_older(seed):
+def test_a_trailing_followers_staleness_is_never_understated_nor_much_overstated(seed):
     rng = random.Random(seed)
     lag = Lag()
     commits = [0, 0, 0]
@@ -40,14 +40,14 @@ def test_a_follower_that_always_trails_is_never_taken_for_fresher_than_it_is_nor
     ],
     ids=["heartbeats", "after a cut", "after two cuts", "heartbeats again"],
 )
-def test_messages_right_after_a_silence_may_have_waited_throughout(times: list[float], since: float) -> None:
+def test_messages_right_after_a_silence_are_assumed_delayed_since_it_began(times: list[float], since: float) -> None:
     lag = Lag()
     for now in times:
         lag.heard(10, 10, now)
     assert lag.backlog_since == since
 
 
-def test_a_time_as_the_leader_is_no_silence() -> None:
+def test_time_spent_as_leader_does_not_count_as_a_gap_in_leader_contact() -> None:
     lag = Lag()
     lag.heard(10, 10, 1.0)
     lag.deposed(90, 90, 60.0)

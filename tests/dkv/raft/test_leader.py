@@ -24,7 +24,7 @@ def stand():
     return Stand()
 
 
-def test_what_waits_goes_to_the_library_once_and_in_order(stand):
+def test_queued_proposals_are_passed_to_pysyncobj_once_and_in_order(stand):
     stand.add(b"one")
     stand.add(b"two")
     assert stand.library.calls == []
@@ -33,7 +33,7 @@ def test_what_waits_goes_to_the_library_once_and_in_order(stand):
     assert stand.library.calls == [("propose", b"one"), ("propose", b"two")]
 
 
-def test_each_ends_with_its_own_result(stand):
+def test_each_proposal_completes_once_with_its_own_result(stand):
     one, two = stand.add(b"one"), stand.add(b"two")
     stand.proposals.hand_over()
     stand.library.end_proposal("first")
@@ -47,7 +47,7 @@ def test_each_ends_with_its_own_result(stand):
 @pytest.mark.parametrize(
     "reason", [FAIL_REASON.DISCARDED, FAIL_REASON.MISSING_LEADER, FAIL_REASON.NOT_LEADER, FAIL_REASON.QUEUE_FULL]
 )
-def test_what_the_library_refuses_is_in_no_log(stand, reason):
+def test_a_proposal_refused_by_pysyncobj_fails_as_not_applied_and_retryable(stand, reason):
     waiter = stand.add(b"x")
     stand.proposals.hand_over()
     stand.library.end_proposal(None, reason)
@@ -55,7 +55,7 @@ def test_what_the_library_refuses_is_in_no_log(stand, reason):
     assert (waiter.error.outcome, waiter.error.retryable) == (Outcome.NOT_APPLIED, True)
 
 
-def test_a_deposed_leader_knows_nothing_of_what_it_handed_over_and_all_of_what_it_did_not(stand):
+def test_a_deposed_leader_fails_submitted_proposals_as_unknown_and_queued_as_not_applied(stand):
     handed = stand.add(b"handed")
     stand.proposals.hand_over()
     waiting = stand.add(b"waiting")
@@ -65,7 +65,7 @@ def test_a_deposed_leader_knows_nothing_of_what_it_handed_over_and_all_of_what_i
     assert len(stand.library.proposals) == 1, "what was told to be not applied never reaches the library"
 
 
-def test_an_end_after_the_fall_is_not_told_twice(stand):
+def test_a_result_arriving_after_loss_of_leadership_does_not_complete_a_proposal_again(stand):
     waiter = stand.add(b"x")
     stand.proposals.hand_over()
     stand.proposals.deposed()
@@ -74,7 +74,7 @@ def test_an_end_after_the_fall_is_not_told_twice(stand):
     assert waiter.end is first
 
 
-def test_the_next_term_begins_with_nothing(stand):
+def test_proposals_of_a_lost_leadership_do_not_carry_over_to_the_next_term(stand):
     stand.add(b"old")
     stand.proposals.deposed()
     stand.proposals.deposed()

@@ -34,19 +34,19 @@ class Stand:
         pytest.param(None, (A,), "no other voter", id="nobody else"),
     ],
 )
-def test_who_cannot_lead_is_refused(target, voters, diagnosis):
+def test_a_transfer_to_a_node_that_cannot_lead_is_refused(target, voters, diagnosis):
     stand = Stand(target, voters)
     assert isinstance(stand.waiter.error, MembershipRefused)
     assert diagnosis in stand.waiter.error.message
     assert not stand.transfer.is_pending
 
 
-def test_two_voters_are_enough():
+def test_leadership_can_be_transferred_in_a_group_of_two_voters():
     stand = Stand(B, (A, B))
     assert stand.step() == [("transfer", B)]
 
 
-def test_a_transfer_to_the_leader_itself_is_done_already():
+def test_a_transfer_to_the_current_leader_succeeds_immediately():
     stand = Stand(A)
     assert stand.waiter.succeeded
     assert not stand.transfer.is_pending
@@ -60,7 +60,7 @@ def test_a_second_transfer_is_refused_and_the_first_goes_on():
 
 
 @pytest.mark.parametrize("target", [B, None])
-def test_it_asks_until_somebody_is_level_and_then_no_more(target):
+def test_a_transfer_is_retried_only_until_a_follower_has_caught_up(target):
     stand = Stand(target)
     stand.library.somebody_is_level = False
     assert stand.step() == stand.step() == [("transfer", target)]
@@ -70,7 +70,7 @@ def test_it_asks_until_somebody_is_level_and_then_no_more(target):
     assert stand.transfer.is_pending
 
 
-def test_it_succeeds_when_another_leader_is_known():
+def test_a_transfer_succeeds_once_another_leader_is_known():
     stand = Stand()
     stand.step()
     stand.library.term, stand.library.leader = TERM + 1, None
@@ -82,7 +82,7 @@ def test_it_succeeds_when_another_leader_is_known():
     assert not stand.transfer.is_pending
 
 
-def test_it_is_given_up_at_its_deadline():
+def test_a_transfer_fails_with_a_timeout_at_its_deadline():
     stand = Stand()
     stand.step()
     stand.step(DEADLINE - 0.01)
@@ -103,7 +103,7 @@ def test_it_is_given_up_at_its_deadline():
         pytest.param(30, 5, [C], 1.2, id="the target is down"),
     ],
 )
-def test_how_long_writes_are_held_if_a_transfer_fails(drain_s, committed_after_s, caught_up, lasts_s):
+def test_a_failing_transfer_blocks_writes_only_for_a_bounded_time(drain_s, committed_after_s, caught_up, lasts_s):
     stand = Stand(A)
     stand.library.somebody_is_level = False
     stand.transfer.begin(B, (A, B, C), A, waiter := Waiter(), NOW, NOW + drain_s)
@@ -118,7 +118,7 @@ def test_how_long_writes_are_held_if_a_transfer_fails(drain_s, committed_after_s
     assert isinstance(waiter.error, Timeout)
 
 
-def test_a_new_one_may_follow():
+def test_a_new_transfer_can_succeed_after_the_previous_one_timed_out():
     stand = Stand()
     stand.step(DEADLINE)
     second = stand.begin(C)
@@ -128,7 +128,7 @@ def test_a_new_one_may_follow():
     assert second.succeeded
 
 
-def test_the_old_leaders_return_in_a_later_term_is_no_success():
+def test_a_transfer_does_not_succeed_if_the_old_leader_is_reelected():
     """The target fell in the middle of its election, which only raised the term; A was elected again."""
     stand = Stand()
     stand.step()

@@ -25,7 +25,7 @@ def restarted_disk():
     return disk
 
 
-def test_a_start_keeps_the_log_as_it_is():
+def test_restarting_pysyncobj_leaves_the_stored_log_unchanged():
     disk = restarted_disk()
     before = disk.load()
     member = Member(disk=disk)
@@ -35,13 +35,13 @@ def test_a_start_keeps_the_log_as_it_is():
     assert member.library.others == {B, D}
 
 
-def test_a_start_applies_again_what_lies_behind_the_base():
+def test_a_restart_reapplies_the_committed_entries_after_the_logs_base():
     member = Member(disk=restarted_disk())
     assert [index for index, _, _ in member.take("applied")] == [6, 7]
     assert member.library.applied_index == 7
 
 
-def test_a_snapshot_takes_the_place_of_log_voters_and_applied_index():
+def test_installing_a_snapshot_replaces_the_log_voters_and_applied_index():
     member = Member()
     member.append(*entries_of(1, 1, 1), commit=2)
     member.events.clear()
@@ -58,7 +58,7 @@ def test_a_snapshot_takes_the_place_of_log_voters_and_applied_index():
 # ---- learners and voters
 
 
-def test_learners_get_entries_and_are_not_counted():
+def test_learners_receive_entries_but_do_not_count_towards_the_commit_majority():
     member = established()
     member.library.connected(D, learner=True)
     member.propose(b"\x00x")
@@ -72,7 +72,7 @@ def test_learners_get_entries_and_are_not_counted():
     assert member.library.commit_index == 3
 
 
-def test_a_learners_indexes_are_forgotten_with_its_link():
+def test_a_learners_match_index_is_forgotten_when_it_disconnects():
     """The reason why a learner is detached before its promotion is appended."""
     member = established()
     member.library.connected(D, learner=True)
@@ -81,7 +81,7 @@ def test_a_learners_indexes_are_forgotten_with_its_link():
     assert D not in member.library.match_indexes()
 
 
-def test_a_learner_that_reconnects_begins_at_the_end_of_the_log():
+def test_replication_to_a_reconnected_learner_starts_at_the_end_of_the_log():
     member = established()
     member.library.connected(D, learner=True)
     member.heartbeat()
@@ -90,7 +90,7 @@ def test_a_learner_that_reconnects_begins_at_the_end_of_the_log():
 
 
 @pytest.mark.parametrize(("op", "node", "others"), [("add", D, {B, C, D}), ("rem", C, {B})])
-def test_a_configuration_counts_from_its_append_and_not_beyond_its_truncation(op, node, others):
+def test_a_membership_change_takes_effect_on_append_and_is_undone_by_truncation(op, node, others):
     member = Member()
     member.append(Entry(encode_change(op, node), 2, 1), *entries_of(1, first=3))
     assert member.library.others == others == {*member.log.voters} - {A}
@@ -99,7 +99,7 @@ def test_a_configuration_counts_from_its_append_and_not_beyond_its_truncation(op
     assert member.library.others == {B, C} == {*member.log.voters} - {A}
 
 
-def test_a_leaders_own_change_counts_from_its_append():
+def test_a_leaders_own_membership_change_takes_effect_on_append():
     member = established()
     ends = member.propose(encode_change("add", D))
     member.tick()
@@ -112,7 +112,7 @@ def test_a_leaders_own_change_counts_from_its_append():
     assert ends == [("result 3", FAIL_REASON.SUCCESS)]
 
 
-def test_applying_a_configuration_does_not_execute_it_again():
+def test_applying_an_appended_membership_change_does_not_execute_it_again():
     member = Member()
     member.append(Entry(encode_change("add", D), 2, 1), Entry(encode_change("rem", D), 3, 1), commit=2)
     member.tick()
@@ -120,7 +120,7 @@ def test_applying_a_configuration_does_not_execute_it_again():
     assert member.library.others == {B, C}
 
 
-def test_a_change_before_the_terms_no_op_is_applied_is_denied():
+def test_a_membership_change_is_denied_until_the_leaders_no_op_is_applied():
     member = leader()
     ends = member.propose(encode_change("add", D))
     member.tick()
@@ -132,7 +132,7 @@ def test_a_change_before_the_terms_no_op_is_applied_is_denied():
     assert member.library.others == {B, C, D}
 
 
-def test_the_library_does_not_keep_changes_apart_by_itself():
+def test_pysyncobj_alone_does_not_prevent_overlapping_membership_changes():
     """The reason for ``changes.Changes``."""
     member = established()
     member.propose(encode_change("rem", B))
@@ -142,7 +142,7 @@ def test_the_library_does_not_keep_changes_apart_by_itself():
 
 
 @pytest.mark.parametrize(("target", "matched", "level"), [(B, 2, True), (B, 1, False), (None, 2, True), (D, 2, False)])
-def test_leadership_is_handed_to_a_level_voter_only(target, matched, level):
+def test_leadership_is_transferred_only_to_a_voter_that_has_caught_up(target, matched, level):
     member = leader()
     member.acknowledge(B, matched)
     member.events.clear()

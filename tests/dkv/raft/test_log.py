@@ -95,7 +95,7 @@ TestLogAndTwin = LogAndTwin.TestCase
         ("a second vote in term 3: .*, then None", lambda log: log.set_hard_state(3, None)),
     ],
 )
-def test_a_broken_law_is_an_assertion_with_a_diagnosis(diagnosis, call):
+def test_violating_a_raft_invariant_in_the_log_fails_an_explanatory_assertion(diagnosis, call):
     log = log_of(1, 2, 3, 3, 3)
     log.set_commit_index(4)
     log.set_hard_state(3, A)
@@ -103,14 +103,14 @@ def test_a_broken_law_is_an_assertion_with_a_diagnosis(diagnosis, call):
         call(log)
 
 
-def test_the_base_is_never_truncated():
+def test_truncating_the_logs_base_entries_fails_an_assertion():
     log = log_of(1, 1, 1, 1)
     log.trim_to(3)
     with pytest.raises(AssertionError, match="would drop the base of 3"):
         log.truncate_from(4)
 
 
-def test_a_log_on_disk_has_its_base():
+def test_loading_a_log_without_its_two_base_entries_fails_an_assertion():
     with pytest.raises(AssertionError, match="at least its two base entries"):
         Log(Disk((A,)), LoggedState([GENESIS[0]], 0, None, 0, (A,)))
 
@@ -119,7 +119,7 @@ def test_a_log_on_disk_has_its_base():
     ("change", "voters"),
     [(("add", D), (A, B, C, D)), (("rem", B), (A, C)), (("add", B), (A, B, C)), (("rem", D), (A, B, C))],
 )
-def test_a_configuration_counts_from_its_append_and_not_beyond_its_truncation(change, voters):
+def test_a_membership_change_takes_effect_on_append_and_is_undone_by_truncation(change, voters):
     log = log_of(1)
     log.append(Entry(encode_change(*change), 3, 1))
     assert log.voters == voters
@@ -127,7 +127,7 @@ def test_a_configuration_counts_from_its_append_and_not_beyond_its_truncation(ch
     assert log.voters == (A, B, C)
 
 
-def test_truncating_behind_the_end_touches_nothing():
+def test_truncating_past_the_end_of_the_log_changes_nothing():
     disk = Disk((A,))
     log = log_of(1, 1, disk=disk)
     log.truncate_from(4)
@@ -136,7 +136,7 @@ def test_truncating_behind_the_end_touches_nothing():
 
 
 @pytest.mark.parametrize(("trim_to", "first"), [(0, 0), (2, 2), (4, 4), (5, 4), (100, 4)])
-def test_two_entries_stay_however_much_is_trimmed(trim_to, first):
+def test_trimming_always_keeps_at_least_two_entries(trim_to, first):
     log = log_of(1, 1, 1, 1)
     log.trim_to(trim_to)
     assert (log.first_index, log.last_index) == (first, 5)
@@ -149,5 +149,5 @@ def test_two_entries_stay_however_much_is_trimmed(trim_to, first):
         pytest.param(LogPosition(3, 6), LogPosition(3, 5), id="a longer log of the same term"),
     ],
 )
-def test_positions_compare_as_raft_compares_logs(better, worse):
+def test_log_positions_are_ordered_by_rafts_up_to_date_rule(better, worse):
     assert better > worse

@@ -62,7 +62,7 @@ def stand():
         pytest.param("rem", B, (B,), "last voter cannot leave", id="the last voter"),
     ],
 )
-def test_an_unsafe_change_is_refused(op, node, voters, diagnosis):
+def test_an_unsafe_membership_change_is_refused(op, node, voters, diagnosis):
     stand = Stand(voters)
     waiter = stand.begin(op, node)
     assert isinstance(waiter.error, MembershipRefused)
@@ -71,13 +71,13 @@ def test_an_unsafe_change_is_refused(op, node, voters, diagnosis):
 
 
 @pytest.mark.parametrize(("op", "node"), [("add", B), ("rem", D)])
-def test_what_is_so_already_needs_no_entry(stand, op, node):
+def test_a_membership_change_already_in_effect_succeeds_without_a_log_entry(stand, op, node):
     assert stand.begin(op, node).succeeded
     assert stand.step() == []
 
 
 @pytest.mark.parametrize("second", [("add", C), ("rem", B), ("rem", C)])
-def test_while_one_is_under_way_another_is_refused(stand, second):
+def test_a_second_membership_change_is_refused_while_the_first_is_running(stand, second):
     stand.begin("rem", C)
     stand.step()
     waiter = stand.begin(*second)
@@ -85,7 +85,7 @@ def test_while_one_is_under_way_another_is_refused(stand, second):
     assert f"under way (rem {C})" in waiter.error.message
 
 
-def test_a_removal_is_proposed_at_once_and_the_removed_voter_learns_of_it(stand):
+def test_a_removal_is_proposed_at_once_and_the_removed_voter_briefly_stays_a_learner(stand):
     waiter = stand.begin("rem", C)
     assert stand.step() == [REMOVE_C]
     assert stand.step() == [], "once"
@@ -96,7 +96,7 @@ def test_a_removal_is_proposed_at_once_and_the_removed_voter_learns_of_it(stand)
     assert stand.step(NOW + OPTIONS.farewell_s) == [("disconnected", C, True), ("connected", C, False)]
 
 
-def test_a_joiner_gets_the_log_first_and_its_vote_when_it_caught_up(stand):
+def test_a_joiner_starts_as_a_learner_and_becomes_a_voter_once_caught_up(stand):
     waiter = stand.begin("add", D)
     assert stand.step() == [("disconnected", D, False), ("connected", D, True)]
     assert stand.step(d=0) == stand.step(d=100 - CAUGHT_UP_ENTRIES - 1) == []
@@ -107,7 +107,7 @@ def test_a_joiner_gets_the_log_first_and_its_vote_when_it_caught_up(stand):
     assert waiter.succeeded
 
 
-def test_in_a_young_cluster_a_joiner_must_have_answered(stand):
+def test_even_with_a_short_log_a_joiner_must_acknowledge_an_entry_before_promotion(stand):
     stand.library.commit_index = 3
     stand.begin("add", D)
     stand.step()
@@ -115,7 +115,7 @@ def test_in_a_young_cluster_a_joiner_must_have_answered(stand):
     assert stand.step(d=1) == ADD_D
 
 
-def test_a_joiner_without_progress_is_given_up(stand):
+def test_adding_a_joiner_fails_when_it_makes_no_progress_for_too_long(stand):
     waiter = stand.begin("add", D)
     stand.step(NOW)
     stand.step(NOW + 20, d=5)
@@ -128,7 +128,7 @@ def test_a_joiner_without_progress_is_given_up(stand):
     assert stand.changes.node is None
 
 
-def test_a_removal_does_not_wait_for_a_joiner(stand):
+def test_a_removal_does_not_wait_for_a_joiner_that_is_catching_up(stand):
     joining = stand.begin("add", E)
     stand.step()
     leaving = stand.begin("rem", C)
@@ -158,7 +158,7 @@ def test_joiners_catch_up_together_and_are_promoted_one_by_one(stand):
     assert stand.step() == [("propose", encode_change("add", E))]
 
 
-def test_a_joiner_that_fell_silent_after_catching_up_gets_no_vote(stand):
+def test_a_joiner_that_stops_answering_after_catching_up_is_not_promoted(stand):
     stand.begin("add", D)
     stand.step()
     stand.silent_s = 1.0
@@ -166,7 +166,7 @@ def test_a_joiner_that_fell_silent_after_catching_up_gets_no_vote(stand):
 
 
 @pytest.mark.parametrize(("round_s", "calls"), [(0.3, ADD_D), (0.7, [])])
-def test_a_joiner_that_stays_one_round_behind_is_judged_by_its_duration(stand, round_s, calls):
+def test_a_joiner_one_catch_up_round_behind_is_promoted_only_if_the_round_was_short(stand, round_s, calls):
     stand.begin("add", D)
     stand.step()
     stand.library.commit_index = 1000
@@ -175,13 +175,13 @@ def test_a_joiner_that_stays_one_round_behind_is_judged_by_its_duration(stand, r
     assert stand.step(NOW + 5 + round_s, d=1000) == calls
 
 
-def test_a_refused_removal_leaves_the_joiner_alone(stand):
+def test_a_refused_removal_does_not_cancel_a_pending_addition(stand):
     joining = stand.begin("add", D)
     assert isinstance(stand.begin("rem", A).error, MembershipRefused)
     assert joining.end is None
 
 
-def test_what_is_denied_before_the_terms_first_entry_is_tried_again(stand):
+def test_a_change_denied_before_the_terms_first_entry_is_proposed_again(stand):
     waiter = stand.begin("rem", C)
     stand.step()
     stand.library.end_proposal(None, FAIL_REASON.REQUEST_DENIED)
@@ -189,7 +189,7 @@ def test_what_is_denied_before_the_terms_first_entry_is_tried_again(stand):
     assert stand.step() == [REMOVE_C]
 
 
-def test_what_a_new_leader_overruled_is_told_as_lost(stand):
+def test_a_change_discarded_by_a_new_leader_fails_with_leadership_lost(stand):
     waiter = stand.begin("rem", C)
     stand.step()
     stand.library.end_proposal(None, FAIL_REASON.DISCARDED)
@@ -197,7 +197,7 @@ def test_what_a_new_leader_overruled_is_told_as_lost(stand):
     assert not stand.changes.is_pending
 
 
-def test_a_deposed_leader_lets_go_of_its_learners_and_knows_nothing(stand):
+def test_a_deposed_leader_detaches_its_learners_and_fails_the_change_as_unknown(stand):
     waiter = stand.begin("rem", C)
     stand.step()
     stand.learners.attach(D)
@@ -210,20 +210,20 @@ def test_a_deposed_leader_lets_go_of_its_learners_and_knows_nothing(stand):
     assert waiter.end is first
 
 
-def test_a_change_that_is_in_the_log_but_not_committed_is_not_done_yet(stand):
+def test_a_change_that_is_appended_but_not_committed_is_not_reported_as_done(stand):
     stand.library.commit_index = 2
     stand.log.append(Entry(encode_change("add", D), 3, 1))
     assert not stand.begin("add", D).succeeded
 
 
-def test_a_learner_without_a_link_is_attached_when_the_link_comes(stand):
+def test_attaching_and_detaching_a_learner_without_a_link_does_not_call_pysyncobj(stand):
     stand.learners.attach(E)
     assert E in stand.learners
     stand.learners.detach(E)
     assert (stand.library.calls, stand.learners.all()) == ([], ())
 
 
-def test_a_farewell_that_is_attached_again_for_good_does_not_expire(stand):
+def test_reattaching_a_temporary_learner_without_a_deadline_cancels_its_expiry(stand):
     stand.learners.attach(D, until=NOW)
     stand.learners.attach(D)
     stand.learners.detach_expired(NOW + 1000)

@@ -46,7 +46,7 @@ MESSAGES = st.one_of([messages_of(kind) for kind in KINDS])
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 @given(data=st.data())
-def test_what_goes_in_comes_out(kind, data):
+def test_every_message_type_survives_encoding_and_decoding(kind, data):
     message = data.draw(messages_of(kind))
     again = decode(encode(message))
     assert again == message
@@ -54,21 +54,21 @@ def test_what_goes_in_comes_out(kind, data):
 
 
 @given(MESSAGES)
-def test_a_message_tells_its_name_unread(message):
+def test_name_of_returns_the_type_name_of_an_encoded_message(message):
     assert name_of(encode(message)) == type(message).__name__ in NAMES.values()
 
 
 @pytest.mark.parametrize("data", [b"", b"\x93", b"\x93\xff\x00"])
-def test_what_is_no_message_has_no_name(data):
+def test_name_of_returns_an_empty_string_for_bytes_that_are_not_a_message(data):
     assert name_of(data) == ""
 
 
-def test_every_kind_has_its_own_tag():
+def test_every_message_type_has_a_unique_tag():
     assert len({kind.__struct_config__.tag for kind in KINDS}) == len(KINDS)
 
 
 @given(MESSAGES)
-def test_no_beginning_of_a_message_is_a_message(message):
+def test_a_truncated_message_or_one_with_trailing_bytes_is_refused(message):
     data = encode(message)
     for length in range(len(data)):
         with pytest.raises(BadMessage):
@@ -78,7 +78,7 @@ def test_no_beginning_of_a_message_is_a_message(message):
 
 
 @given(MESSAGES)
-def test_a_flipped_bit_gives_another_message_or_none(message):
+def test_a_message_with_a_flipped_bit_decodes_validly_or_raises_bad_message(message):
     data = encode(message)
     for position in range(8 * len(data)):
         damaged = bytearray(data)
@@ -87,7 +87,7 @@ def test_a_flipped_bit_gives_another_message_or_none(message):
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_a_message_or_none(data):
+def test_random_bytes_decode_to_a_valid_message_or_raise_bad_message(data):
     assert is_message_or_bad(data)
 
 
@@ -116,7 +116,7 @@ def is_message_or_bad(data):
         pytest.param(b"\x92\x04" + b"\x91" * 200_000, id="an abyss in a field"),
     ],
 )
-def test_what_is_no_message_is_refused(data):
+def test_decoding_malformed_data_raises_bad_message(data):
     with pytest.raises(BadMessage):
         decode(data)
 
@@ -129,7 +129,7 @@ def test_what_is_no_message_is_refused(data):
         pytest.param(b"\x96\x0f\x01\x01\x01\x01\xc6\xff\xff\xff\xff", id="as many bytes of a chunk"),
     ],
 )
-def test_what_a_message_claims_to_hold_takes_no_memory_before_it_is_there(data):
+def test_a_message_declaring_a_huge_length_is_refused_without_allocating_it(data):
     tracemalloc.start()
     try:
         with pytest.raises(BadMessage):
@@ -148,13 +148,13 @@ def test_what_a_message_claims_to_hold_takes_no_memory_before_it_is_there(data):
         pytest.param(SnapshotPull(1, 20, -1), id="a negative offset"),
     ],
 )
-def test_numbers_that_nobody_may_send_are_refused(message):
+def test_a_message_with_an_out_of_range_number_is_refused(message):
     """A term or an offset beyond all bounds would end the process that goes by it."""
     with pytest.raises(BadMessage):
         decode(encode(message))
 
 
-def test_bytes_stay_bytes():
+def test_all_byte_values_in_a_snapshot_chunk_survive_encoding_and_decoding():
     data = bytes(range(256))
     assert decode(encode(SnapshotChunk(1, 2, 3, 4, data))).data == data
 
@@ -163,7 +163,7 @@ def test_bytes_stay_bytes():
     ("round_", "meaning"),
     [(0, Receiving(3)), (1, ReadProbeReply(3, 1)), (RECEIPT + 7, Receipt(3, RECEIPT + 7))],
 )
-def test_the_round_of_a_reply_to_a_probe_decides_its_type(round_, meaning):
+def test_the_round_number_of_a_probe_reply_determines_its_decoded_type(round_, meaning):
     data = encode(ReadProbeReply(3, round_))
     assert decode(data) == meaning
     assert encode(meaning) == data

@@ -27,25 +27,25 @@ def outbox_with(*messages, node=B):
     return outbox
 
 
-def test_a_turns_appends_to_one_peer_become_one():
+def test_consecutive_appends_to_one_peer_in_a_turn_are_merged():
     outbox = outbox_with(append(1, 3), append(3, 5))
     assert outbox.take() == [(B, append(1, 5))]
     assert outbox.take() == []
 
 
-def test_peers_do_not_share_messages():
+def test_appends_to_different_peers_are_not_merged():
     outbox = outbox_with(append(1, 3))
     outbox.append(C, append(1, 3), NOW)
     outbox.append(B, append(3, 5), NOW)
     assert outbox.take() == [(B, append(1, 5)), (C, append(1, 3))]
 
 
-def test_no_message_outgrows_an_append():
+def test_appends_are_not_merged_beyond_the_append_size_limit():
     outbox = outbox_with(append(1, 9), append(9, 12))
     assert outbox.take() == [(B, append(1, 9)), (B, append(9, 12))]
 
 
-def test_another_message_keeps_its_place_behind_what_was_said_before_it():
+def test_appends_are_not_merged_across_another_message_to_the_same_peer():
     outbox = outbox_with(append(1, 3))
     outbox.put(B, Vote(TERM))
     outbox.put(C, Vote(TERM))
@@ -53,7 +53,7 @@ def test_another_message_keeps_its_place_behind_what_was_said_before_it():
     assert outbox.take() == [(B, append(1, 3)), (B, Vote(TERM)), (C, Vote(TERM)), (B, append(3, 5))]
 
 
-def test_one_notice_per_turn_comes_behind_the_appends_before_it():
+def test_a_snapshot_notice_is_sent_once_per_turn_after_the_earlier_appends():
     outbox = outbox_with(append(1, 3))
     outbox.notify(B, NOTICE)
     outbox.notify(B, NOTICE)
@@ -85,7 +85,7 @@ def test_a_pause_without_an_answer_ends_after_a_heartbeat():
     assert not outbox.replied(B, lost=False)
 
 
-def test_a_new_link_carries_nothing_and_is_not_paused():
+def test_a_reconnected_link_starts_with_an_empty_window_and_is_not_paused():
     outbox = outbox_with(*(append(previous, previous + 3) for previous in (1, 4, 7, 10, 13)))
     outbox.take()
     outbox.link_up(B, LinkRate())
@@ -94,7 +94,7 @@ def test_a_new_link_carries_nothing_and_is_not_paused():
     assert not outbox.replied(B, lost=False)
 
 
-def test_a_link_that_broke_takes_its_messages_along_and_those_to_others_stay():
+def test_a_broken_link_drops_only_the_messages_queued_for_that_peer():
     outbox = outbox_with(append(1, 5))
     outbox.put(C, Vote(TERM))
     outbox.append(C, append(1, 3), NOW)
@@ -105,7 +105,7 @@ def test_a_link_that_broke_takes_its_messages_along_and_those_to_others_stay():
     assert outbox.take() == [(C, Vote(TERM)), (C, append(1, 3)), (C, append(3, 5)), (B, append(1, 5))]
 
 
-def test_only_what_promises_nothing_leaves_early_and_only_in_a_durable_term():
+def test_only_appends_and_notices_are_sent_before_the_commit_and_only_in_a_durable_term():
     outbox = outbox_with(append(1, 3))
     outbox.put(C, Vote(TERM))
     outbox.put(C, AppendReply(TERM, 3, success=True, reset=False))
@@ -115,14 +115,14 @@ def test_only_what_promises_nothing_leaves_early_and_only_in_a_durable_term():
     assert outbox.take() == [(C, Vote(TERM)), (C, AppendReply(TERM, 3, success=True, reset=False))]
 
 
-def test_what_left_early_is_not_merged_with_what_follows():
+def test_an_append_sent_before_the_commit_is_not_merged_with_later_appends():
     outbox = outbox_with(append(1, 3))
     outbox.take_early(TERM)
     outbox.append(B, append(3, 5), NOW)
     assert outbox.take() == [(B, append(3, 5))]
 
 
-def test_a_peer_is_reminded_of_what_it_confirmed_on_a_new_link_and_after_a_refusal():
+def test_appends_carry_the_peers_acknowledged_index_after_a_reconnect_or_a_refusal():
     outbox = outbox_with(append(1, 5))
 
     def reminders():

@@ -28,7 +28,7 @@ def append(previous, last, *, term=TERM, commit=0, quiet=False):
         pytest.param(10, append(5, 8, commit=4), append(5, 5, commit=4), id="a full window always asks for a reply"),
     ],
 )
-def test_what_follows_an_append(window_bytes, offered, sent):
+def test_a_commit_only_append_asks_for_no_reply_unless_the_window_is_full(window_bytes, offered, sent):
     flow = Outflow(Window(window_bytes, LinkRate()))
     assert flow.admit(append(1, 5), 0) == append(1, 5)
     assert flow.admit(offered, 0) == sent
@@ -46,5 +46,5 @@ def test_what_follows_an_append(window_bytes, offered, sent):
         pytest.param(append(5, 8, term=5), 1000, None, id="another term"),
     ],
 )
-def test_two_appends_become_one_where_the_second_continues_the_first(second, bytes_max, whole):
+def test_two_appends_are_merged_only_if_the_second_continues_the_first(second, bytes_max, whole):
     assert merged(append(1, 5, commit=2), second, bytes_max) == whole

@@ -20,7 +20,7 @@ FOLLOWER, CANDIDATE = 0, 1
 
 @pytest.mark.parametrize("module", ["dkv.raft.pysyncobj_engine", "dkv_harness.systems.pysyncobj"])
 @pytest.mark.slow
-def test_importing_the_library_leaves_the_socket_module_whole(module):
+def test_importing_pysyncobj_leaves_socket_inet_ntop_working(module):
     code = f"import socket, {module}; print(socket.inet_ntop(socket.AF_INET, bytes(4)))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "0.0.0.0\n"
 
@@ -36,7 +36,7 @@ def test_importing_the_library_leaves_the_socket_module_whole(module):
         pytest.param(RequestVote(1, 1, 0, False), Vote(1), id="a vote request"),
     ],
 )
-def test_replies_are_made_within_the_handler(message, reply):
+def test_pysyncobj_replies_while_handling_a_message_not_in_the_next_tick(message, reply):
     member = Member()
     member.library.deliver(B, message)
     assert member.take("sent") == [(B, reply)]
@@ -51,14 +51,14 @@ def test_the_vote_is_recorded_before_it_is_sent():
     assert seen == [(4, B)]
 
 
-def test_a_snapshot_notice_registers_the_leader_and_proves_nothing():
+def test_a_snapshot_notice_sets_the_leader_and_term_but_not_the_commit_index():
     member = Member()
     member.append(*entries_of(1, 1))
     member.library.deliver(C, SnapshotNotice(2))
     assert (member.library.leader, member.library.term, member.library.commit_index) == (C, 2, 1)
 
 
-def test_what_a_follower_proposes_is_not_forwarded():
+def test_a_followers_proposal_is_not_forwarded_to_the_leader():
     member = Member()
     member.append()
     member.events.clear()
@@ -71,7 +71,7 @@ def test_what_a_follower_proposes_is_not_forwarded():
 
 
 @pytest.mark.parametrize("leader_known", [False, True])
-def test_a_campaign_is_an_election_in_the_next_tick(leader_known):
+def test_campaign_starts_an_election_in_the_next_tick(leader_known):
     member = Member()
     member.library.connected(B)
     if leader_known:
@@ -86,7 +86,7 @@ def test_a_campaign_is_an_election_in_the_next_tick(leader_known):
     assert (member.library.term, member.log.vote) == (term + 1, A)
 
 
-def test_a_heartbeat_that_comes_between_does_not_put_the_campaign_off():
+def test_a_heartbeat_between_campaign_and_tick_does_not_postpone_the_election():
     member = Member()
     member.library.connected(B)
     member.append()
@@ -97,7 +97,7 @@ def test_a_heartbeat_that_comes_between_does_not_put_the_campaign_off():
     assert [type(message) for _, message in member.take("sent")] == [RequestVote, RequestVote]
 
 
-def test_without_a_link_a_campaign_is_kept_in_mind():
+def test_a_campaign_without_a_link_is_deferred_until_a_peer_connects():
     """The reason why candidacy asks for a link first."""
     member = Member()
     member.library.campaign()
@@ -108,7 +108,7 @@ def test_without_a_link_a_campaign_is_kept_in_mind():
     assert member.library.term == 1
 
 
-def test_the_librarys_own_election_timer_is_off():
+def test_pysyncobjs_own_election_timer_is_disabled():
     member = Member()
     member.library.connected(B)
     member.tick(after_s=30 * 86400.0)
@@ -116,7 +116,7 @@ def test_the_librarys_own_election_timer_is_off():
 
 
 @pytest.mark.parametrize("was_leader", [False, True])
-def test_adopting_a_term_raises_it_and_grants_nothing(was_leader):
+def test_adopting_a_higher_term_clears_the_leader_and_casts_no_vote(was_leader):
     member = leader() if was_leader else Member()
     member.events.clear()
     member.library.adopt_term(B, 9)
@@ -125,7 +125,7 @@ def test_adopting_a_term_raises_it_and_grants_nothing(was_leader):
     assert member.take("sent") == []
 
 
-def test_the_leader_is_announced_before_its_no_op_is_appended():
+def test_the_role_change_to_leader_is_reported_before_its_no_op_is_appended():
     member = leader()
     became, no_op = member.log.last_index - 1, member.log.entry(member.log.last_index)
     assert (FOLLOWER, CANDIDATE, became) == member.take("role")[0]
@@ -148,7 +148,7 @@ def test_a_leader_that_no_majority_answers_steps_down():
 # ---- entries
 
 
-def test_each_entry_is_applied_once_in_order_while_the_applied_index_is_the_one_before():
+def test_each_entry_is_applied_once_in_order_before_the_applied_index_advances():
     member = Member()
     entries = entries_of(1, 1, 1)
     member.append(*entries, commit=4)
@@ -159,7 +159,7 @@ def test_each_entry_is_applied_once_in_order_while_the_applied_index_is_the_one_
     assert member.library.applied_index == 4
 
 
-def test_whatever_follows_the_previous_index_is_cut_even_if_it_matches():
+def test_pysyncobj_truncates_the_log_after_the_previous_index_even_if_entries_match():
     """The reason for ``guard.skip_matching``, and the log's own last word about what is committed."""
     member = Member()
     member.append(*entries_of(1, 1, 1))
@@ -170,7 +170,7 @@ def test_whatever_follows_the_previous_index_is_cut_even_if_it_matches():
         member.append(*entries_of(1))
 
 
-def test_a_proposal_is_appended_in_the_tick_and_ends_when_it_is_applied():
+def test_a_proposal_is_appended_in_the_next_tick_and_completes_when_applied():
     member = established()
     one, two = member.propose(b"\x00one"), member.propose(b"\x00two")
     assert member.log.last_index == 2
@@ -191,7 +191,7 @@ def test_a_proposal_whose_index_another_leader_filled_is_discarded():
     assert ends == [(None, FAIL_REASON.DISCARDED)]
 
 
-def test_an_earlier_terms_entries_are_committed_by_one_of_this_term_only():
+def test_entries_of_an_earlier_term_commit_only_with_an_entry_of_the_current_term():
     disk = Disk((A, B, C))
     Member(disk=disk).append(*entries_of(1, 1))
     disk.commit()
@@ -213,12 +213,12 @@ def test_an_exception_in_apply_ends_the_process():
         member.tick()
 
 
-def test_a_command_that_would_be_cut_into_pieces_is_refused():
+def test_proposing_a_command_that_pysyncobj_would_fragment_fails_an_assertion():
     with pytest.raises(AssertionError, match="would be fragmented"):
         leader().library.propose(b"\x00" * FRAGMENT_BYTES, lambda result, reason: None)
 
 
-def test_a_peer_that_disconnects_within_send_leaves_the_loop_and_goes_on_at_the_first_unsent_entry():
+def test_a_disconnect_during_send_stops_sending_and_resumes_at_the_first_unsent_entry():
     member = established(connected=(C,))
     for number in range(6):
         member.propose(b"\x00" + b"%d" % number * 99)
@@ -238,7 +238,7 @@ def test_a_peer_that_disconnects_within_send_leaves_the_loop_and_goes_on_at_the_
 # ---- the pin
 
 
-def test_the_installed_library_is_the_audited_one():
+def test_the_installed_pysyncobj_is_the_audited_version():
     check_pin()
 
 
@@ -249,19 +249,19 @@ def test_the_installed_library_is_the_audited_one():
         pytest.param("_PINNED_SHA256", "0" * 64, id="other source"),
     ],
 )
-def test_any_other_library_is_refused(monkeypatch, name, value):
+def test_a_pysyncobj_other_than_the_audited_version_is_refused(monkeypatch, name, value):
     monkeypatch.setattr(room, name, value)
     with pytest.raises(FatalError, match=r"is not the audited 0\.3\.17"):
         Member()
 
 
-def test_every_log_begins_as_the_library_wants_it():
+def test_a_new_log_begins_with_the_genesis_entries_that_pysyncobj_expects():
     member = Member()
     assert member.log.entries == list(GENESIS)
     assert member.library.applied_index == GENESIS[-1].index
 
 
-def test_ticks_in_quick_succession_rest_but_send_heartbeats_and_take_proposals():
+def test_rapid_idle_ticks_are_skipped_without_delaying_heartbeats_or_proposals():
     member, ticks = established(), []
     member.heartbeat()
     member.take("sent")

@@ -30,7 +30,7 @@ def lead(readers, commit_index=9, voters=VOTERS, now=0.0):
     readers.lead(TERM, commit_index, voters, A, now)
 
 
-def test_a_leader_asks_the_other_voters_and_serves_once_its_index_is_applied(readers, sent):
+def test_a_leader_probes_the_voters_and_serves_a_read_once_its_index_is_applied(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     lead(readers)
@@ -43,14 +43,14 @@ def test_a_leader_asks_the_other_voters_and_serves_once_its_index_is_applied(rea
     assert readers.take_served(10) == []
 
 
-def test_a_lone_voter_needs_no_message(readers, sent):
+def test_a_sole_voter_serves_a_read_without_sending_any_message(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     lead(readers, voters=(A,))
     assert (readers.take_served(9), sent) == ([(waiter, 9)], [])
 
 
-def test_the_next_round_begins_in_the_step_that_serves_the_last(readers, sent):
+def test_the_next_probe_round_starts_in_the_step_that_completes_the_previous_one(readers, sent):
     readers.begin(Waiter(), leading=True, now=0.0)
     lead(readers)
     readers.begin(Waiter(), leading=True, now=0.0)
@@ -70,7 +70,7 @@ def test_a_lost_probe_is_sent_again(readers, sent):
     assert sent == [(B, ReadProbe(TERM, 1)), (C, ReadProbe(TERM, 1))]
 
 
-def test_a_followers_question_shares_the_round_and_is_answered_with_its_ticket(readers, sent):
+def test_a_followers_read_request_shares_the_probe_round_and_gets_its_ticket_back(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
@@ -82,7 +82,7 @@ def test_a_followers_question_shares_the_round_and_is_answered_with_its_ticket(r
     assert readers.take_served(9) == [(waiter, 9)]
 
 
-def test_a_follower_asks_its_leader_and_waits_until_so_much_is_applied(readers, sent):
+def test_a_follower_asks_the_leader_for_a_read_index_and_serves_once_it_is_applied(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=False, now=0.0)
     assert readers.follow(TERM, B, 0.0) == []
@@ -92,7 +92,7 @@ def test_a_follower_asks_its_leader_and_waits_until_so_much_is_applied(readers, 
     assert readers.take_served(20) == [(waiter, 20)]
 
 
-def test_another_leader_is_asked_at_once(readers, sent):
+def test_a_pending_read_request_is_resent_to_a_new_leader_immediately(readers, sent):
     readers.begin(Waiter(), leading=False, now=0.0)
     readers.follow(TERM, B, 0.0)
     readers.follow(TERM + 1, C, 0.01)
@@ -101,7 +101,7 @@ def test_another_leader_is_asked_at_once(readers, sent):
     assert readers.take_served(100) == []
 
 
-def test_without_a_leader_a_reader_waits_for_its_patience_only(readers, sent):
+def test_without_a_leader_a_read_fails_after_read_patience_s(readers, sent):
     early, late = Waiter(), Waiter()
     readers.begin(early, leading=False, now=0.0)
     readers.follow(TERM, B, 0.0)
@@ -114,7 +114,7 @@ def test_without_a_leader_a_reader_waits_for_its_patience_only(readers, sent):
     assert readers.take_served(4) == [(late, 4)]
 
 
-def test_a_deposed_leaders_own_readers_ask_the_next_one_and_its_rounds_count_no_more(readers, sent):
+def test_a_deposed_leader_sends_its_reads_to_the_new_leader_and_ignores_old_rounds(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
     readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
@@ -129,7 +129,7 @@ def test_a_deposed_leaders_own_readers_ask_the_next_one_and_its_rounds_count_no_
     assert readers.take_served(100) == [(waiter, 20)], "D asks again by itself"
 
 
-def test_a_new_leaders_waiting_readers_take_part_in_its_rounds(readers, sent):
+def test_reads_pending_when_a_node_becomes_leader_join_its_probe_rounds(readers, sent):
     asked, waiting = Waiter(), Waiter()
     readers.begin(asked, leading=False, now=0.0)
     readers.follow(TERM - 1, B, 0.0)
@@ -142,7 +142,7 @@ def test_a_new_leaders_waiting_readers_take_part_in_its_rounds(readers, sent):
     assert readers.take_served(9) == [(asked, 9), (waiting, 9)]
 
 
-def test_those_who_wait_for_an_index_are_served_in_the_order_of_their_indexes(readers):
+def test_reads_waiting_for_an_applied_index_are_served_in_index_order(readers):
     waiters = {index: Waiter() for index in (8, 5, 6, 9)}
     for index, waiter in waiters.items():
         readers.await_applied(index, waiter)
@@ -150,7 +150,7 @@ def test_those_who_wait_for_an_index_are_served_in_the_order_of_their_indexes(re
     assert readers.take_served(9) == [(waiters[9], 9)]
 
 
-def test_no_leader_is_told_as_something_that_changed_nothing():
+def test_the_no_leader_error_is_retryable_with_outcome_not_applied():
     error = no_leader()
     assert isinstance(error, NoLeader)
     assert (error.outcome, error.retryable) == (Outcome.NOT_APPLIED, True)
@@ -169,7 +169,7 @@ def rounds_with(*readers):
     return rounds
 
 
-def test_a_round_serves_all_who_came_before_it_with_the_commit_index_of_its_start():
+def test_a_probe_round_serves_all_earlier_reads_with_the_commit_index_at_its_start():
     rounds = rounds_with("first", "second")
     assert rounds.next_round(7, 0.0) == 1
     rounds.confirm(B, 1)
@@ -177,7 +177,7 @@ def test_a_round_serves_all_who_came_before_it_with_the_commit_index_of_its_star
     assert rounds.idle
 
 
-def test_a_late_reader_waits_for_the_next_round():
+def test_a_read_arriving_during_a_probe_round_waits_for_the_next_round():
     rounds = rounds_with("early")
     rounds.next_round(7, 0.0)
     rounds.begin("late")
@@ -203,7 +203,7 @@ def test_a_late_reader_waits_for_the_next_round():
         pytest.param([(B, 2)], (B, C), False, id="we have no vote ourselves"),
     ],
 )
-def test_a_majority_of_the_voters_confirms_this_very_round(confirmations, voters, served):
+def test_a_read_is_served_only_when_a_majority_of_voters_confirms_its_own_round(confirmations, voters, served):
     rounds = rounds_with("old")
     rounds.next_round(6, 0.0)
     rounds.confirm(B, 1)
@@ -215,7 +215,7 @@ def test_a_majority_of_the_voters_confirms_this_very_round(confirmations, voters
     assert rounds.take_served(voters, 0.0) == ((7, ["reader"]) if served else None)
 
 
-def test_without_readers_there_is_no_round():
+def test_no_probe_round_starts_without_pending_reads():
     rounds = rounds_with()
     rounds.confirm(B, 0)
     assert rounds.next_round(7, 0.0) is None
@@ -223,7 +223,7 @@ def test_without_readers_there_is_no_round():
     assert rounds.take_served(VOTERS, 0.0) is None
 
 
-def test_a_round_without_majority_is_sent_again_under_its_number():
+def test_a_probe_round_without_a_majority_is_resent_with_the_same_number():
     rounds = rounds_with("reader")
     rounds.next_round(7, 0.0)
     times = (0.1, 0.2, 0.3, 0.4)
@@ -232,7 +232,7 @@ def test_a_round_without_majority_is_sent_again_under_its_number():
     assert rounds.take_served(VOTERS, 0.0) == (7, ["reader"])
 
 
-def test_a_deposed_leader_gives_all_its_readers_back_and_its_round_serves_nobody():
+def test_losing_leadership_returns_all_pending_reads_and_voids_the_running_round():
     rounds = rounds_with("running")
     rounds.next_round(7, 0.0)
     rounds.begin("waiting")
@@ -253,7 +253,7 @@ def remote_with(*readers, ticket=40):
     return remote
 
 
-def test_one_question_serves_all_who_came_before_it():
+def test_one_read_index_request_serves_all_reads_that_arrived_before_it():
     remote = remote_with("first", "second")
     assert remote.next_question(0.0, PATIENCE_S) == 41
     remote.begin("late", 0.0)
@@ -276,7 +276,7 @@ def test_a_retried_request_does_not_serve_a_reader_that_arrived_after_its_first_
 
 
 @pytest.mark.parametrize("ticket", [40, 0, 1, 42])
-def test_an_answer_to_another_question_or_of_an_earlier_life_serves_nobody(ticket):
+def test_a_read_index_reply_with_another_ticket_serves_no_read(ticket):
     """If numbers began at 1 in every life, a restarted follower would take an answer to its former self for its own,
     and read what is stale."""
     remote = remote_with("reader")
@@ -286,7 +286,7 @@ def test_an_answer_to_another_question_or_of_an_earlier_life_serves_nobody(ticke
     assert remote.answered(41, 0.0) == [], "once"
 
 
-def test_a_lost_answer_is_asked_for_again():
+def test_a_read_index_request_is_resent_when_its_reply_is_lost():
     remote = remote_with("early")
     remote.next_question(5.0, PATIENCE_S)
     assert remote.next_question(5.1, PATIENCE_S) is None
@@ -296,7 +296,7 @@ def test_a_lost_answer_is_asked_for_again():
     assert "early" in remote.answered(again, 0.0)
 
 
-def test_links_slower_than_the_patience_delay_an_answer_but_do_not_prevent_it():
+def test_a_read_completes_even_if_the_round_trip_exceeds_the_resend_interval():
     """60 ms each way: question, probe, its reply and the answer take 240 ms, more than two heartbeats."""
     remote, under_way = remote_with("reader"), []
     for step in range(100):
@@ -309,7 +309,7 @@ def test_links_slower_than_the_patience_delay_an_answer_but_do_not_prevent_it():
     raise AssertionError("two seconds, and no answer counted")
 
 
-def test_another_leader_is_asked_anew_and_the_old_ones_answer_serves_nobody():
+def test_a_new_leader_gets_a_new_read_request_and_the_old_leaders_reply_is_ignored():
     remote = remote_with("asked")
     remote.next_question(0.0, PATIENCE_S)
     remote.begin("waiting", 0.0)
@@ -319,7 +319,7 @@ def test_another_leader_is_asked_anew_and_the_old_ones_answer_serves_nobody():
     assert remote.answered(42, 0.0) == ["asked", "waiting"]
 
 
-def test_who_waits_too_long_for_a_leader_gives_up():
+def test_take_older_than_removes_only_reads_that_have_waited_too_long():
     remote = RemoteReads(0)
     for time, reader in ((1.0, "old"), (2.0, "young")):
         remote.begin(reader, time)
@@ -329,7 +329,7 @@ def test_who_waits_too_long_for_a_leader_gives_up():
     assert remote.take_all() == ["young"]
 
 
-def test_a_new_leader_takes_all_its_readers_over():
+def test_becoming_leader_takes_over_both_requested_and_queued_reads():
     remote = remote_with("asked")
     remote.next_question(0.0, PATIENCE_S)
     remote.begin("waiting", 0.0)
@@ -351,7 +351,9 @@ def test_a_new_leader_takes_all_its_readers_over():
         pytest.param([(B, TERM)], True, False, id="a read at the leader, which may be younger"),
     ],
 )
-def test_a_request_confirms_the_term_for_its_own_read_only(readers, sent, requests, has_own_reader, is_served):
+def test_a_followers_request_counts_as_term_confirmation_only_for_its_own_read(
+    readers, sent, requests, has_own_reader, is_served
+):
     for ticket, (node, term) in enumerate(requests):
         readers.asked(node, ReadIndexRequest(term, ticket), TERM)
     if has_own_reader:
@@ -360,7 +362,7 @@ def test_a_request_confirms_the_term_for_its_own_read_only(readers, sent, reques
     assert {type(message) for _, message in sent} == {ReadIndexReply if is_served else ReadProbe}
 
 
-def test_of_five_voters_a_request_needs_one_more(readers, sent):
+def test_with_five_voters_a_followers_read_needs_confirmation_from_a_third_node(readers, sent):
     voters = (A, B, C, D, E)
     readers.asked(B, ReadIndexRequest(TERM, 33), TERM)
     lead(readers, voters=voters)
@@ -411,7 +413,7 @@ at_both = pytest.mark.parametrize("leading", [True, False], ids=["leader", "foll
 
 @at_both
 @pytest.mark.parametrize(("round_trip_s", "second"), [(0.001, set()), (0.003, {3}), (0.04, {3})])
-def test_rounds_overlap_only_where_peers_are_far(leading, round_trip_s, second):
+def test_read_rounds_overlap_only_when_the_round_trip_time_is_long(leading, round_trip_s, second):
     node = Overlapping(leading, round_trip_s)
     assert [node.read("a"), node.read("b")] == [{2}, second]
 
@@ -427,7 +429,7 @@ def test_an_answer_confirms_its_round_and_earlier_ones_but_never_a_later_one(lea
 
 
 @at_both
-def test_many_rounds_are_spaced_by_a_timer_and_limited(leading):
+def test_overlapping_read_rounds_are_spaced_by_a_timer_and_limited_in_number(leading):
     node = Overlapping(leading, 0.04)
     assert all(node.read("free") for _ in range(FREE_ROUNDS))
     assert not node.read("spaced")
@@ -442,7 +444,7 @@ def test_many_rounds_are_spaced_by_a_timer_and_limited(leading):
     assert max(numbers) == 1 + ROUNDS_MAX
 
 
-def test_a_followers_request_passes_a_running_round_and_confirms_nothing_for_it():
+def test_a_followers_read_is_answered_during_a_running_round_without_confirming_it():
     node = Overlapping(True, 0.04)
     node.read("own")
     node.readers.asked(C, ReadIndexRequest(TERM, 33), TERM)

@@ -104,14 +104,14 @@ def chunks_of(index):
         pytest.param([(20, 10**6)], 20, None, id="beyond its end"),
     ],
 )
-def test_a_pull_is_answered_from_what_there_is(pulls, newest, answer):
+def test_a_snapshot_pull_is_answered_from_an_available_checkpoint(pulls, newest, answer):
     sender = SnapshotSender(disk_with(20), OPTIONS)
     for index, offset in pulls:
         chunk = sender.answer(SnapshotPull(TERM, index, offset), newest, TERM, NOW)
     assert (None if chunk is None else (chunk.index, chunk.offset)) == answer
 
 
-def test_a_pull_is_answered_later_while_there_is_no_descriptor(monkeypatch):
+def test_a_pull_is_unanswered_without_a_free_file_descriptor_and_succeeds_on_retry(monkeypatch):
     disk = disk_with(20)
     sender = SnapshotSender(disk, OPTIONS)
     with monkeypatch.context() as patch:
@@ -120,7 +120,7 @@ def test_a_pull_is_answered_later_while_there_is_no_descriptor(monkeypatch):
     assert sender.answer(SnapshotPull(TERM, 20, 0), 20, TERM, NOW).index == 20
 
 
-def test_a_superseded_checkpoint_stays_readable_until_nobody_asks_for_it():
+def test_a_superseded_checkpoint_is_served_until_it_has_been_idle_for_the_timeout():
     disk, closed = disk_with(10, 20), []
     for index in (10, 20):
         disk.open(index).close = lambda index=index: closed.append(index)
@@ -136,7 +136,7 @@ def test_a_superseded_checkpoint_stays_readable_until_nobody_asks_for_it():
     assert sender.answer(SnapshotPull(TERM, 10, 80), 20, TERM, NOW).index == 20
 
 
-def test_chunks_together_are_the_file():
+def test_concatenated_snapshot_chunks_equal_the_checkpoint_file():
     chunks = chunks_of(20)
     assert len(chunks) > 3
     assert b"".join(chunk.data for chunk in chunks) == MemoryCheckpoint(header(20), BLOCKS).data
@@ -145,7 +145,7 @@ def test_chunks_together_are_the_file():
 # ---- the receiver
 
 
-def test_a_snapshot_is_pulled_verified_beside_the_loop_and_ready_once():
+def test_a_pulled_snapshot_is_verified_in_the_background_and_delivered_once():
     puller = Puller()
     first = puller.receiver.needed(B, TERM, NOW)
     assert first == SnapshotPull(TERM, 0, 0)
@@ -159,7 +159,7 @@ def test_a_snapshot_is_pulled_verified_beside_the_loop_and_ready_once():
     assert puller.receiver.take_ready() is None
 
 
-def test_one_is_pulled_at_a_time():
+def test_only_one_snapshot_is_pulled_at_a_time():
     puller = Puller()
     pull = puller.receiver.needed(B, TERM, NOW)
     assert puller.receiver.needed(B, TERM, NOW) is None
@@ -178,7 +178,7 @@ def test_a_lost_chunk_is_asked_for_again_at_growing_intervals():
     assert {after_s: pull for after_s, pull in pulls.items() if pull} == {1: again, 3: again, 7: again}
 
 
-def test_a_chunk_is_not_asked_for_again_while_notices_wait_on_a_slow_link():
+def test_a_burst_of_delayed_snapshot_notices_does_not_repeat_the_pull():
     receiver = Puller().receiver
     receiver.needed(B, TERM, NOW)
     for after_s in (4, 8, 12):
@@ -194,7 +194,7 @@ def test_a_chunk_is_not_asked_for_again_while_notices_wait_on_a_slow_link():
         pytest.param({"size_bytes": 9}, id="another size"),
     ],
 )
-def test_a_chunk_that_does_not_continue_is_ignored(change):
+def test_a_chunk_that_does_not_continue_the_current_transfer_is_ignored(change):
     puller, chunks = Puller(), chunks_of(20)
     puller.receiver.needed(B, TERM, NOW)
     puller.receiver.chunk(B, chunks[0], TERM, NOW)
@@ -204,7 +204,7 @@ def test_a_chunk_that_does_not_continue_is_ignored(change):
     assert puller.receiver.chunk(B, chunks[1], TERM, NOW) == SnapshotPull(TERM, 20, 80)
 
 
-def test_a_newer_checkpoint_takes_the_place_of_a_half_pulled_one():
+def test_a_newer_checkpoint_replaces_a_partly_received_snapshot():
     puller = Puller()
     puller.receiver.needed(B, TERM, NOW)
     puller.receiver.chunk(B, chunks_of(10)[0], TERM, NOW)
@@ -214,7 +214,7 @@ def test_a_newer_checkpoint_takes_the_place_of_a_half_pulled_one():
     assert puller.disk.aborted == 1
 
 
-def test_another_leader_is_asked_from_the_beginning_and_the_old_ones_chunks_count_no_more():
+def test_a_leader_change_restarts_the_snapshot_and_ignores_the_old_leaders_chunks():
     puller, chunks = Puller(), chunks_of(20)
     puller.receiver.needed(B, TERM, NOW)
     puller.receiver.chunk(B, chunks[0], TERM, NOW)
@@ -224,7 +224,7 @@ def test_another_leader_is_asked_from_the_beginning_and_the_old_ones_chunks_coun
     assert puller.receiver.chunk(C, chunks[0], TERM + 1, NOW) == SnapshotPull(TERM + 1, 20, 40)
 
 
-def test_damaged_bytes_are_never_ready_and_the_next_notice_begins_another_try():
+def test_a_damaged_snapshot_is_discarded_and_the_next_notice_starts_a_retry():
     puller, (first, *rest) = Puller(), chunks_of(20)
     puller.receiver.needed(B, TERM, NOW)
     puller.receiver.chunk(B, SnapshotChunk(TERM, 20, 0, first.size_bytes, b"\xc1" * len(first.data)), TERM, NOW)
@@ -236,7 +236,7 @@ def test_damaged_bytes_are_never_ready_and_the_next_notice_begins_another_try():
 
 
 @pytest.mark.parametrize("moment", ["receive", "write", "finish"])
-def test_a_full_disk_ends_the_try_and_the_next_notice_begins_another(moment):
+def test_a_full_disk_aborts_the_snapshot_and_the_next_notice_starts_a_retry(moment):
     """It ends the try and not the node: there may be room again."""
     disk, background = WatchedDisk(moment), Background()
     receiver = SnapshotReceiver(disk, list, background, OPTIONS)
@@ -267,7 +267,7 @@ def test_a_bug_while_loading_is_not_taken_for_a_damaged_snapshot():
         background.run()
 
 
-def test_a_follower_that_has_the_snapshots_last_entry_goes_on_behind_it():
+def test_a_follower_that_already_has_the_snapshots_last_entry_resumes_replication():
     """B has 2 .. 32 and thinks that 2 is committed; A's log begins at 31. C is away, so nothing commits without B."""
     stage = Stage(A, B, C, options=with_checkpoints())
     stage.elect(A, B, C)

@@ -88,7 +88,7 @@ class Stand:
         pytest.param(0, 1, {"checkpoint_bytes": 0}, False, id="nothing applied"),
     ],
 )
-def test_when_a_checkpoint_is_due(index, applied, changes, due):
+def test_a_checkpoint_starts_once_the_log_reaches_the_entry_or_byte_threshold(index, applied, changes, due):
     stand = Stand(index=index, **changes)
     stand.step(applied=applied)
     assert stand.checkpointing.is_writing is due
@@ -98,12 +98,12 @@ def test_when_a_checkpoint_is_due(index, applied, changes, due):
     ("keys", "size_bytes", "spare"),
     [(0, 0, 0), (8000, 80_000_000, 122_666), (4_000_000, 500_000_000, 1_250_000), (1000, 10**9, 350_333)],
 )
-def test_a_large_state_spares_as_many_entries_as_its_start_and_its_memory_allow(keys, size_bytes, spare):
+def test_extra_entries_between_checkpoints_depend_on_the_states_key_count_and_size(keys, size_bytes, spare):
     assert spare_entries(100_000, keys, size_bytes) == spare
 
 
 @pytest.mark.parametrize(("in_file", "due"), [({"keep_entries": 5}, False), ({"checkpoint_entries": 100_000}, True)])
-def test_small_entries_rewrite_a_large_state_only_where_a_file_says_so(in_file, due):
+def test_small_entries_trigger_a_large_checkpoint_only_if_the_config_file_says_so(in_file, due):
     stand = Stand(checkpoint_scaling=_raft_options("", in_file).checkpoint_scaling)
     stand.machine.size_bytes = 80_000_000
     stand.step()
@@ -121,7 +121,7 @@ def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_b
 
 
 @pytest.mark.parametrize(("share", "given_bytes", "due"), [(0.5, 1, False), (0.25, 1, True), (0.25, 45, False)])
-def test_a_smaller_share_of_memory_brings_a_checkpoint_forward_but_not_below_the_setting(share, given_bytes, due):
+def test_a_smaller_log_budget_triggers_checkpoints_earlier_but_not_below_checkpoint_bytes(share, given_bytes, due):
     stand = Stand(checkpoint_bytes=given_bytes)
     stand.checkpointing.written_bytes = stand.machine.size_bytes = 160
     stand.checkpointing.log_share = share
@@ -132,7 +132,7 @@ def test_a_smaller_share_of_memory_brings_a_checkpoint_forward_but_not_below_the
 @pytest.mark.parametrize(
     ("share_bytes", "given", "is_kept"), [(2000, {}, True), (500, {}, False), (500, {"catch_up_bytes": 2000}, True)]
 )
-def test_the_log_for_a_catch_up_ends_at_its_share_of_memory_unless_a_setting_asks_for_more(share_bytes, given, is_kept):
+def test_the_log_kept_for_catch_up_is_limited_by_its_budget_unless_configured_higher(share_bytes, given, is_kept):
     stand = Stand(catch_up_bytes_min=_raft_options("file", given).catch_up_bytes_min)
     stand.checkpointing.catch_up_bytes_max = share_bytes
     stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
@@ -141,7 +141,7 @@ def test_the_log_for_a_catch_up_ends_at_its_share_of_memory_unless_a_setting_ask
     assert bool(stand.checkpointing.catch_up_bytes) is is_kept
 
 
-def test_a_former_leader_that_installs_a_snapshot_keeps_nothing_for_a_catch_up():
+def test_installing_a_snapshot_releases_the_log_a_former_leader_kept_for_catch_up():
     stand = Stand()
     stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
     stand.checkpoint()
@@ -151,7 +151,7 @@ def test_a_former_leader_that_installs_a_snapshot_keeps_nothing_for_a_catch_up()
 
 
 @pytest.mark.parametrize(("is_short", "blocks"), [(False, 2), (True, 4)])
-def test_a_checkpoint_hurries_while_memory_is_short(is_short, blocks):
+def test_a_checkpoint_writes_more_blocks_per_step_while_memory_is_short(is_short, blocks):
     stand = Stand(append_bytes=200, window_bytes=200)
     stand.machine.blocks = left = iter([bytes(100)] * 10)
     stand.checkpointing.is_short_of_memory = is_short
@@ -161,7 +161,7 @@ def test_a_checkpoint_hurries_while_memory_is_short(is_short, blocks):
     assert len(list(left)) == 10 - blocks
 
 
-def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
+def test_keys_added_and_deleted_since_the_last_checkpoint_trigger_one_more_checkpoint():
     stand = Stand(checkpoint_entries=100, checkpoint_bytes=10**7, last=LAST - 4)
     for entry in (Entry(bytes(3 * 10**6), LAST - 3, 1), *entries_of(1, 1, 1, first=LAST - 2)):
         stand.log.append(entry)
@@ -178,7 +178,7 @@ def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
 @pytest.mark.parametrize(
     ("written_bytes", "size_bytes", "first"), [(0, 29, 4), (0, 0, 10), (10**8, 0, 10), (10**8, 13, 8)]
 )
-def test_a_small_state_keeps_a_shorter_tail(written_bytes, size_bytes, first):
+def test_a_small_state_keeps_fewer_log_entries_after_a_checkpoint(written_bytes, size_bytes, first):
     stand = Stand(keep_entries=100, keep_bytes=29)
     stand.checkpointing.written_bytes, stand.machine.size_bytes = written_bytes, size_bytes
     stand.checkpoint()
@@ -194,7 +194,7 @@ def test_a_small_state_keeps_a_shorter_tail(written_bytes, size_bytes, first):
         pytest.param(800_000, 400_000, 2, False, id="not if history and ids take as much"),
     ],
 )
-def test_a_deletion_in_one_of_many_groups_causes_a_checkpoint_only_if_that_saves_more_than_it_writes(
+def test_with_many_groups_a_delete_triggers_a_checkpoint_only_if_it_saves_more_than_it_writes(
     job_bytes, history_bytes, later_entries, due
 ):
     of_one = shared(Options(), 32)
@@ -227,7 +227,7 @@ def test_a_deleted_value_in_a_checkpoints_header_is_freed_after_small_entries(gr
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], is_freed)
 
 
-def test_the_two_entries_that_a_checkpoint_keeps_do_not_count_towards_the_next():
+def test_the_two_base_entries_of_a_checkpoint_do_not_count_towards_the_next_checkpoint():
     stand = Stand(checkpoint_bytes=1000, keep_bytes=0, last=LAST - 2)
     for index in (LAST - 1, LAST):
         stand.log.append(Entry(bytes(600), index, 1))
@@ -239,7 +239,7 @@ def test_the_two_entries_that_a_checkpoint_keeps_do_not_count_towards_the_next()
         assert stand.checkpointing.is_writing == is_due
 
 
-def test_a_start_finishes_a_trim_and_cuts_no_more_than_that():
+def test_startup_finishes_an_interrupted_log_trim_and_trims_no_further():
     stand = Stand(index=8, checkpoints=(8,), keep_entries=4)
     for _ in range(2):
         stand.checkpointing.finish_trim()
@@ -282,7 +282,7 @@ def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
     assert stand.log.first_index == 7
 
 
-def test_the_nodes_of_a_cluster_write_their_checkpoints_far_from_each_other():
+def test_the_checkpoints_of_different_nodes_are_staggered():
     for count in (3, 5, 7):
         lags = sorted(staggered(Options(), f"n{number}").checkpoint_lag for number in range(1, count + 1))
         assert 0 <= lags[0] < lags[-1] <= CHECKPOINT_LAG_MAX
@@ -291,7 +291,7 @@ def test_the_nodes_of_a_cluster_write_their_checkpoints_far_from_each_other():
 
 
 @pytest.mark.parametrize(("applied", "due"), [(30, False), (31, True)])
-def test_a_snapshots_base_is_not_written_down_again(applied, due):
+def test_an_installed_snapshots_base_entries_do_not_trigger_another_checkpoint(applied, due):
     stand = Stand(checkpoint_bytes=0)
     stand.log.reset(entries_of(2, 2, first=29), (A, B, C))
     stand.log.append(*entries_of(2, first=31))
@@ -299,7 +299,7 @@ def test_a_snapshots_base_is_not_written_down_again(applied, due):
     assert stand.checkpointing.is_writing is due
 
 
-def test_a_state_is_prepared_in_steps_before_it_is_frozen():
+def test_the_state_is_prepared_in_steps_before_it_is_frozen_for_a_checkpoint():
     stand = Stand()
     stand.machine.unready = 2
     stand.step(2)
@@ -309,7 +309,7 @@ def test_a_state_is_prepared_in_steps_before_it_is_frozen():
     assert stand.indexes == [LAST]
 
 
-def test_a_snapshot_ends_the_preparation_of_a_checkpoint():
+def test_abort_cancels_a_checkpoint_that_is_still_being_prepared():
     stand = Stand()
     stand.machine.unready = 2
     stand.step()
@@ -317,7 +317,7 @@ def test_a_snapshot_ends_the_preparation_of_a_checkpoint():
     assert not stand.checkpointing.is_writing
 
 
-def test_half_the_state_counts_as_much_as_the_log_when_it_is_large():
+def test_a_large_state_is_not_checkpointed_until_the_log_reaches_half_its_size():
     stand = Stand(checkpoint_entries=1 << 30, checkpoint_bytes=44, keep_bytes=0)
     stand.machine.blocks = [b"x" * 2000]
     stand.step(3)
@@ -329,7 +329,7 @@ def test_half_the_state_counts_as_much_as_the_log_when_it_is_large():
     assert not stand.checkpointing.is_writing
 
 
-def test_a_checkpoint_takes_a_block_a_turn_and_is_flushed_beside_the_loop():
+def test_a_checkpoint_writes_one_block_per_turn_and_is_flushed_in_the_background():
     stand = Stand()
     assert not stand.checkpointing.is_writing
     for _ in range(3):
@@ -344,7 +344,7 @@ def test_a_checkpoint_takes_a_block_a_turn_and_is_flushed_beside_the_loop():
     assert list(stand.disk.open(LAST).blocks()) == [b"one", b"two"]
 
 
-def test_its_header_is_of_the_applied_index_whatever_the_log_holds_beyond():
+def test_a_checkpoint_header_reflects_the_applied_index_not_later_log_entries():
     stand = Stand()
     stand.log.append(Entry(encode_change("add", D), LAST + 1, 1))
     stand.checkpoint(applied=LAST)
@@ -353,7 +353,7 @@ def test_its_header_is_of_the_applied_index_whatever_the_log_holds_beyond():
     assert stand.log.voters == (A, B, C, D)
 
 
-def test_the_machine_may_go_on_between_two_blocks():
+def test_entries_may_be_applied_while_a_checkpoint_is_being_written():
     stand = Stand()
     stand.step(2)
     for entry in entries_of(*[1] * 20, first=LAST + 1):
@@ -374,7 +374,7 @@ def test_the_machine_may_go_on_between_two_blocks():
         pytest.param(1 << 30, 1 << 20, 0, id="everything"),
     ],
 )
-def test_the_log_behind_it_goes_but_for_a_tail(keep_entries, keep_bytes, first):
+def test_a_checkpoint_trims_the_log_except_for_the_configured_tail(keep_entries, keep_bytes, first):
     stand = Stand(keep_entries=keep_entries, keep_bytes=keep_bytes, checkpoint_entries=7)
     stand.checkpoint(applied=8)
     assert (stand.log.first_index, stand.log.last_index) == (first, LAST)
@@ -383,7 +383,7 @@ def test_the_log_behind_it_goes_but_for_a_tail(keep_entries, keep_bytes, first):
 
 
 @pytest.mark.parametrize(("entry_bytes", "turns"), [(1, 101), (50, 11), (5000, 6)])
-def test_a_checkpoint_keeps_ahead_of_the_log_with_a_limit_for_each_turn(entry_bytes, turns):
+def test_checkpoint_writing_speeds_up_with_log_growth_up_to_a_limit_per_turn(entry_bytes, turns):
     stand = Stand(append_bytes=200)
     stand.machine = Machine(*[bytes(10)] * 100)
     stand.step()
@@ -394,7 +394,7 @@ def test_a_checkpoint_keeps_ahead_of_the_log_with_a_limit_for_each_turn(entry_by
     assert not stand.checkpointing.is_writing
 
 
-def test_only_older_ones_are_discarded():
+def test_a_new_checkpoint_discards_only_checkpoints_with_a_lower_index():
     """Two orders to keep only one checkpoint may overtake each other, and the older one would delete the newest."""
     stand = Stand(index=5, checkpoints=(4, 5, 30), checkpoint_entries=6)
     stand.checkpoint()
@@ -404,7 +404,7 @@ def test_only_older_ones_are_discarded():
 
 
 @pytest.mark.parametrize("blocks_taken", [0, 1, 2])
-def test_an_abort_leaves_nothing_behind(blocks_taken):
+def test_an_aborted_checkpoint_leaves_no_file_or_background_job(blocks_taken):
     stand = Stand()
     stand.step(1 + blocks_taken)
     stand.checkpointing.abort()
@@ -424,7 +424,7 @@ def test_an_installed_snapshot_is_the_newest_checkpoint():
     assert stand.indexes == [30, 40]
 
 
-def test_a_flush_that_a_snapshot_overtook_changes_nothing():
+def test_a_checkpoint_flush_that_ends_after_a_snapshot_install_changes_nothing():
     stand = Stand(checkpoints=(30,))
     stand.step(4)
     stand.checkpointing.installed(30)
@@ -466,7 +466,7 @@ class FullWriter(MemoryWriter):
 
 
 @pytest.mark.parametrize("moment", ["create", "add", "finish"])
-def test_a_full_disk_is_left_alone_for_a_while_and_the_log_stays(moment):
+def test_a_checkpoint_that_hits_a_full_disk_keeps_the_log_and_is_retried_later(moment):
     disk = FullDisk(moment)
     stand = Stand(disk=disk)
     stand.step(2 if moment != "finish" else 4)
@@ -486,7 +486,7 @@ def test_a_full_disk_is_left_alone_for_a_while_and_the_log_stays(moment):
     assert stand.indexes == [LAST]
 
 
-def test_older_checkpoints_that_cannot_be_looked_at_now_go_with_the_next(monkeypatch):
+def test_disk_full_is_tolerated_while_discarding_old_checkpoints_but_other_errors_are_not(monkeypatch):
     stand = Stand()
     stand.step(4)
     stand.background.run()
@@ -496,7 +496,7 @@ def test_older_checkpoints_that_cannot_be_looked_at_now_go_with_the_next(monkeyp
         done(OSError("broken"))
 
 
-def test_any_other_failure_of_a_flush_ends_the_process():
+def test_a_checkpoint_flush_error_other_than_disk_full_is_raised():
     stand = Stand()
     stand.step(4)
     _, done = stand.background.jobs.pop(0)
@@ -516,7 +516,7 @@ def test_deletes_on_a_nearly_full_disk_bring_the_next_checkpoint_forward():
     assert stand.checkpointing.is_writing
 
 
-def test_a_commit_that_finds_no_room_gets_that_of_an_unfinished_checkpoint():
+def test_a_commit_on_a_full_disk_frees_space_by_aborting_the_unfinished_checkpoint():
     stand = Stand()
     stand.step(2)
     stand.checkpointing.make_room()

@@ -15,7 +15,7 @@ FOLLOWERS = {
 
 
 @pytest.mark.parametrize("name", FOLLOWERS)
-def test_only_a_follower_that_answers_and_stays_behind_is_named(name):
+def test_only_a_follower_that_answers_but_stays_behind_is_listed_as_a_straggler(name):
     progress_at, expected = FOLLOWERS[name]
     stragglers = Stragglers()
     named_at = []
@@ -27,7 +27,7 @@ def test_only_a_follower_that_answers_and_stays_behind_is_named(name):
     assert named_at == expected
 
 
-def test_a_follower_is_named_while_one_append_takes_minutes_on_its_link():
+def test_a_follower_is_listed_as_a_straggler_while_one_append_takes_minutes():
     stragglers = Stragglers()
     for now in range(0, 91, 3):
         stragglers.observe({"n2": PeerProgress(0, now)}, ["n2"], 5, now)

@@ -10,7 +10,7 @@ from dkv.raft.turn_timer import TurnTimer
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("due", "reported"), [(0.0, 1000.0), (1000.002, 1000.002)])
-async def test_a_time_in_the_past_counts_from_when_it_was_set(due, reported):
+async def test_a_timer_set_for_a_past_time_reports_the_time_at_which_it_was_set(due, reported):
     clock = SimpleNamespace(now=lambda: 1000.0, until=lambda deadline: deadline - 1000.0)
     fired = asyncio.get_running_loop().create_future()
 

@@ -46,7 +46,7 @@ def add(waiters, loop, timeout_s, lateness):
 
 @pytest.mark.parametrize("rate", [1.0, 4.0])
 @pytest.mark.parametrize("seed", range(5))
-def test_no_deadline_is_noticed_early_or_later_than_one_sweep(seed, rate):
+def test_a_deadline_never_expires_early_or_more_than_one_sweep_interval_late(seed, rate):
     rng, loop, lateness = random.Random(seed), Loop(rate), []
     waiters = Waiters(loop, loop)
     for _ in range(1000):
@@ -57,7 +57,7 @@ def test_no_deadline_is_noticed_early_or_later_than_one_sweep(seed, rate):
     assert 0 <= min(lateness) <= max(lateness) <= SWEEP_S * rate + 1e-9
 
 
-def test_requests_that_end_in_time_cause_few_sweeps_unless_they_are_many():
+def test_requests_completed_in_time_cause_few_deadline_sweeps_unless_there_are_many():
     loop = Loop()
     waiters = Waiters(loop, loop)
     for _ in range(100):

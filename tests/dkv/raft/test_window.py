@@ -19,14 +19,14 @@ def window_with(*sizes_bytes, bytes_max=100):
 
 
 @pytest.mark.parametrize(("index", "left_bytes"), [(9, 120), (10, 90), (25, 50), (30, 0)])
-def test_only_acknowledged_appends_are_freed(index, left_bytes):
+def test_only_acknowledged_appends_are_released_from_the_send_window(index, left_bytes):
     window = window_with(30, 40, 50)
     window.acknowledged(index, 1.0)
     window.acknowledged(index, 2.0)
     assert window.in_flight_bytes == left_bytes
 
 
-def test_refused_appends_count_until_a_later_message_is_accepted():
+def test_refused_appends_occupy_the_window_until_a_later_message_is_acknowledged():
     window = window_with(60)
     window.refused()
     window.sent(10, 50, 0.0)
@@ -47,7 +47,7 @@ def test_only_a_follower_that_lacks_committed_entries_is_paced():
     assert window.is_full(6)
 
 
-def test_a_receipt_frees_the_link_but_not_the_window():
+def test_a_delivery_receipt_lifts_the_link_limit_but_not_the_window_limit():
     window = window_with(FIRST_LIMIT_BYTES, bytes_max=FIRST_LIMIT_BYTES + 1)
     window.received(10, 1.0)
     assert not window.is_full(FAR_AHEAD)
@@ -85,7 +85,7 @@ def catch_up(rate, bytes_per_s, latency_s, *, groups=1, append_bytes=LIMIT_BYTES
         (100, 0.003, {"groups": 6}, 0.15),
     ],
 )
-def test_a_catch_up_fills_the_link_with_a_short_queue(mbit, latency_s, options, queue_s_max):
+def test_a_catch_up_saturates_the_link_while_keeping_the_queue_short(mbit, latency_s, options, queue_s_max):
     share, queue_s = catch_up(LinkRate(), mbit * 125_000, latency_s, **options)
     assert share > 0.95
     assert queue_s < queue_s_max
@@ -95,7 +95,7 @@ def test_a_catch_up_fills_the_link_with_a_short_queue(mbit, latency_s, options, 
     ("bytes_per_s", "latency_s"), [(1e6, 0.003), (1e7, 0.2)], ids=["less bandwidth", "more latency"]
 )
 @pytest.mark.parametrize("append_bytes", [LIMIT_BYTES_MIN, 200_000])
-def test_the_limit_follows_a_link_that_changes(bytes_per_s, latency_s, append_bytes):
+def test_the_send_limit_adapts_when_a_links_bandwidth_or_latency_changes(bytes_per_s, latency_s, append_bytes):
     rate = LinkRate()
     catch_up(rate, 1e7, 0.003, seconds=2)
     share, queue_s = catch_up(rate, bytes_per_s, latency_s, append_bytes=append_bytes, began=2.0)
@@ -103,7 +103,7 @@ def test_the_limit_follows_a_link_that_changes(bytes_per_s, latency_s, append_by
     assert queue_s < 0.7
 
 
-def test_an_unused_limit_expires():
+def test_the_send_limit_resets_to_its_initial_value_after_an_idle_period():
     rate = LinkRate()
     catch_up(rate, 1e8, 0.003, seconds=0.2)
     assert rate.limit_bytes > 1e6

@@ -51,7 +51,7 @@ def python(request, monkeypatch):
     monkeypatch.setattr(ssl, "create_default_context", default)
 
 
-def test_an_intermediate_alone_is_believed_and_its_siblings_are_not(tmp_path, python):
+def test_trusting_an_intermediate_ca_does_not_trust_its_sibling_cas(tmp_path, python):
     root = Foreign("root")
     ours, theirs = Foreign("ours", root), Foreign("theirs", root)
     stranger = node(tmp_path, [theirs.leaf("n1"), theirs], [root]).contexts
@@ -64,7 +64,7 @@ def test_an_intermediate_alone_is_believed_and_its_siblings_are_not(tmp_path, py
         connect(stranger.dialling, own.accepting)
 
 
-def test_an_authority_without_key_usage_and_identifiers_is_believed(tmp_path, python):
+def test_a_ca_without_key_usage_or_key_identifiers_is_trusted(tmp_path, python):
     root = Foreign("root", is_bare=True)
     own = node(tmp_path, [root.leaf("n1")], [root]).contexts
     for client in clients(tmp_path / "ca.pem"):
@@ -90,7 +90,9 @@ DAYS = {"leaf": 300, "mid": 400, "root": 500}
         ("root", "leaf mid", "root namesake", 2),
     ],
 )
-def test_a_chain_ends_with_its_first_link(tmp_path, short, shown, believed, left_days):
+def test_a_certificate_chain_expires_with_its_earliest_expiring_certificate(
+    tmp_path, short, shown, believed, left_days
+):
     days = DAYS | {"other": 600, short: 2}
     made = {"root": Foreign("root", days=days["root"]), "other": Foreign("other", days=days["other"])}
     made["renewed"], made["namesake"] = Foreign("root", days=900, key=made["root"].key), Foreign("root", days=900)
@@ -102,7 +104,7 @@ def test_a_chain_ends_with_its_first_link(tmp_path, short, shown, believed, left
     assert tls.first_to_end == (short if left_days == 2 and short != "leaf" else "n1")
 
 
-def test_a_certificate_that_is_its_own_authority_still_serves(tmp_path):
+def test_a_self_signed_node_certificate_is_accepted_as_its_own_ca(tmp_path):
     alone = Foreign("n1", days=7, is_authority=False, is_bare=True)
     assert round((node(tmp_path, [alone], [alone]).expires_at_s - time.time()) / 86400) == 7
 
@@ -128,7 +130,7 @@ KEYS = {
 
 
 @pytest.mark.parametrize("kind", KEYS)
-def test_certs_signs_with_any_key_under_the_identifier_that_the_authority_states(tmp_path, kind):
+def test_certs_command_signs_with_any_ca_key_type_and_uses_the_cas_key_identifier(tmp_path, kind):
     root = Foreign("root", key=KEYS[kind]())
     certs(tmp_path, root)
     made = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
@@ -136,12 +138,12 @@ def test_certs_signs_with_any_key_under_the_identifier_that_the_authority_states
     Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", tmp_path / "ca.pem", "n1")
 
 
-def test_certs_signs_with_an_authority_that_states_no_identifier(tmp_path):
+def test_certs_command_signs_with_a_ca_that_has_no_key_identifier(tmp_path):
     certs(tmp_path, Foreign("root", is_bare=True))
     Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", tmp_path / "ca.pem", "n1")
 
 
-def test_certs_puts_the_intermediates_behind_the_certificate_and_ends_with_the_first(tmp_path):
+def test_certs_command_appends_intermediates_and_caps_validity_at_their_first_expiry(tmp_path):
     root = Foreign("root")
     upper = Foreign("upper", root, days=20)
     lower = Foreign("lower", upper)
@@ -154,7 +156,7 @@ def test_certs_puts_the_intermediates_behind_the_certificate_and_ends_with_the_f
     Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", bundle(tmp_path / "root.pem", root), "n1")
 
 
-def test_certs_warns_if_the_file_for_the_nodes_would_admit_siblings(tmp_path):
+def test_certs_command_warns_if_the_ca_file_would_also_trust_sibling_cas(tmp_path):
     root = Foreign("root")
     ours = Foreign("ours", root)
     assert "only the signing CA" in certs(tmp_path, ours, root).stderr
@@ -171,7 +173,7 @@ def test_certs_warns_if_the_file_for_the_nodes_would_admit_siblings(tmp_path):
         ({"days": -1}, "expired"),
     ],
 )
-def test_certs_says_what_an_authority_lacks_and_writes_nothing(tmp_path, flaw, words):
+def test_certs_command_explains_why_a_ca_is_unusable_and_writes_nothing(tmp_path, flaw, words):
     assert words in certs(tmp_path, Foreign("mid", Foreign("root"), **flaw), code=1).stderr
     assert sorted(path.name for path in tmp_path.iterdir()) == ["ca-key.pem", "ca.pem"]
 

@@ -22,7 +22,7 @@ ODD = 'a "b" 100%s \\ \n\u2028 ü'
         "text/plain;version=1.0.0;escaping=dots",
     ],
 )
-def test_each_scrape_equals_the_librarys(accept):
+def test_metrics_encoding_equals_that_of_prometheus_client_for_each_scrape(accept):
     durations = Distribution()
     for peers, value in ((["n1"], 0), (["n1"], 12_345_678_901), (["n1", ODD], 0.25), ([], True)):
         durations.observe(value)

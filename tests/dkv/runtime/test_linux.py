@@ -14,7 +14,7 @@ from dkv.runtime import linux
 
 
 @pytest.mark.parametrize(("error", "plain_syncs"), [(None, 0), (errno.ENOTSUP, 1), (errno.EIO, 0)])
-def test_a_full_sync_gives_way_only_where_it_is_not_supported(
+def test_f_fullfsync_falls_back_to_fsync_only_if_it_is_unsupported(
     monkeypatch: pytest.MonkeyPatch, error: int | None, plain_syncs: int
 ) -> None:
     monkeypatch.setattr(linux, "_F_FULLFSYNC", 51)
@@ -28,7 +28,7 @@ def test_a_full_sync_gives_way_only_where_it_is_not_supported(
     assert plain.call_count == plain_syncs
 
 
-def test_keep_alive_goes_by_the_name_that_the_system_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keep_alive_uses_tcp_keepalive_where_tcp_keepidle_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
     monkeypatch.setattr(socket, "TCP_KEEPALIVE", 16, raising=False)
     linux.keep_alive(sock := mock.Mock(), idle_s=5, interval_s=1, probes=3)

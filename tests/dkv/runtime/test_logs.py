@@ -32,7 +32,7 @@ def read(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_a_line_has_its_fields(tmp_path: Path) -> None:
+def test_a_log_line_has_time_level_event_node_logger_and_extra_fields(tmp_path: Path) -> None:
     log = logs.setup("n1", path=tmp_path / "log")
     logging.getLogger("dkv.raft").info("became %s", "leader", extra={"group": 1, "term": 7, "who": {1, 2}})
     logging.getLogger("dkv.raft").debug("not shown")
@@ -50,7 +50,7 @@ def test_a_line_has_its_fields(tmp_path: Path) -> None:
     }
 
 
-def test_a_traceback_is_a_field_of_the_same_line(tmp_path: Path) -> None:
+def test_a_traceback_is_logged_as_a_field_of_the_same_json_line(tmp_path: Path) -> None:
     log = logs.setup("n1", path=tmp_path / "log")
     try:
         raise ValueError("broken\nin two lines")
@@ -64,7 +64,9 @@ def test_a_traceback_is_a_field_of_the_same_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", ["\ud800", object(), b"\xff", float("nan"), {("a", "b"): 1}, 2**70])
-def test_whatever_is_logged_is_a_line_of_json(tmp_path: Path, value: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unusual_values_are_still_logged_as_valid_json_lines(
+    tmp_path: Path, value: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     log = logs.setup("n1", path=tmp_path / "log")
     # pytest's own would put half a character into its report, which cannot be sent from one process to another.
     with monkeypatch.context() as alone:
@@ -75,7 +77,7 @@ def test_whatever_is_logged_is_a_line_of_json(tmp_path: Path, value: Any, monkey
     assert len(read(tmp_path / "log")) == 2
 
 
-def test_a_log_appends_and_stop_writes_what_is_queued(tmp_path: Path) -> None:
+def test_a_log_file_is_appended_to_and_stop_flushes_the_queued_lines(tmp_path: Path) -> None:
     for start in range(2):
         log = logs.setup("n1", path=tmp_path / "log")
         for number in range(1000):
@@ -107,7 +109,7 @@ def flooded() -> Iterator[tuple[logs.Log, logging.Logger, int]]:
         logger.removeHandler(log.entrance)
 
 
-def test_a_blocked_pipe_drops_and_the_next_lines_tell_how_many() -> None:
+def test_lines_dropped_on_a_blocked_pipe_are_counted_in_later_log_lines() -> None:
     with flooded() as (log, logger, reader):
         assert log.dropped >= 1000
         told: list[int] = []
@@ -127,7 +129,7 @@ def test_a_blocked_pipe_drops_and_the_next_lines_tell_how_many() -> None:
         assert sum(told) == log.dropped
 
 
-def test_a_log_that_loses_lines_is_known() -> None:
+def test_is_blocked_is_true_only_when_this_processs_log_is_dropping_lines() -> None:
     root = logging.getLogger()
     with flooded() as (log, _, reader):
         assert not logs.is_blocked(), "it is not this process's log"
@@ -139,7 +141,7 @@ def test_a_log_that_loses_lines_is_known() -> None:
             os.close(reader)
 
 
-def test_a_blocked_pipe_does_not_keep_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stopping_the_log_does_not_hang_on_a_blocked_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
     with flooded() as (log, _, reader):
         monkeypatch.setattr(logs, "STOP_S", 0.01)
         log.stop()
@@ -149,7 +151,7 @@ def test_a_blocked_pipe_does_not_keep_stop(monkeypatch: pytest.MonkeyPatch) -> N
         log.stop()  # now the writer meets a pipe without a reader, and comes to its end
 
 
-def test_a_reader_that_went_away_is_survived() -> None:
+def test_logging_to_a_closed_pipe_drops_the_line_without_an_error() -> None:
     reader, writer = os.pipe()
     os.close(reader)
     log = logs.Log(writer, "n1", lines_max=10)
@@ -162,7 +164,7 @@ def test_a_reader_that_went_away_is_survived() -> None:
     assert log.dropped == 1
 
 
-def test_what_goes_on_is_told_ever_more_seldom() -> None:
+def test_reminders_of_an_ongoing_condition_are_logged_at_growing_intervals() -> None:
     reminders = logs.Reminders()
     told = [now for now in range(0, 5 * 3600, 10) if reminders.is_due("a", float(now))]
     assert told[:4] == [0, 60, 180, 420]

@@ -23,7 +23,9 @@ UNIT = "system.slice/dkv.service"
         ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, None),
     ],
 )
-def test_the_smallest_limit_binds(tmp_path: Path, cgroup: str, files: dict[str, str], limit: int | None) -> None:
+def test_memory_bytes_is_the_smallest_of_the_cgroup_limits_and_machine_memory(
+    tmp_path: Path, cgroup: str, files: dict[str, str], limit: int | None
+) -> None:
     machine = memory_bytes(tmp_path)
     for name, text in {"proc/self/cgroup": cgroup, **{f"sys/fs/cgroup/{k}": v for k, v in files.items()}}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -36,12 +38,12 @@ def test_the_smallest_limit_binds(tmp_path: Path, cgroup: str, files: dict[str, 
     [("7", 7), ("2GiB", 2 << 30), ("2Gi", 2 << 30), ("2g", 2 << 30), ("2 GB", 2 * 10**9), ("1.5MiB", 3 << 19)]
     + [(text, None) for text in ("", "GiB", "-1", "1.5", "2 GiBs", "1e9", "nan", "9999999TiB")],
 )
-def test_sizes_are_read(text: str, size_bytes: int | None) -> None:
+def test_parse_size_converts_text_to_a_byte_count(text: str, size_bytes: int | None) -> None:
     assert parse_size(text) == size_bytes
 
 
 @pytest.mark.parametrize("text", ["0 B", "1023 B", "1.0 KiB", "1.5 GiB", "2048.0 TiB"])
-def test_sizes_are_shown_as_they_are_read(text: str) -> None:
+def test_format_size_is_the_inverse_of_parse_size(text: str) -> None:
     size_bytes = parse_size(text)
     assert size_bytes is not None
     assert format_size(size_bytes) == text

@@ -81,7 +81,7 @@ FULL = Figures(True, True, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, {"n2": 12}, gossip=GO
         "dkv_gossip_probe_failures_total 19.0",
     ],
 )
-def test_the_contract_s_names(line: str) -> None:
+def test_metrics_are_exposed_under_their_documented_names(line: str) -> None:
     metrics = Metrics("1.2.3")
     metrics.watch(lambda: FULL)
     metrics.watch_in_flight(lambda: 3)
@@ -94,11 +94,11 @@ def test_the_contract_s_names(line: str) -> None:
     assert not [line for line in lines if "_created" in line or "/never/used" in line]
 
 
-def test_a_node_that_does_not_gossip_yet_says_nothing_of_it() -> None:
+def test_gossip_metrics_are_absent_before_gossip_has_started() -> None:
     assert not [line for line in lines_of(Metrics("1")) if "gossip" in line]
 
 
-def test_build_info() -> None:
+def test_the_build_info_metric_carries_the_version() -> None:
     (line,) = [line for line in lines_of(Metrics("1.2.3")) if line.startswith("dkv_build_info")]
     assert 'version="1.2.3"' in line
 
@@ -115,7 +115,7 @@ def test_buckets_double_from_half_a_millisecond_and_are_cumulative() -> None:
     assert distribution.sum_s == pytest.approx(104.0972)
 
 
-def test_strangers_methods_share_a_label() -> None:
+def test_unknown_http_methods_are_counted_under_the_label_other() -> None:
     metrics = Metrics("1")
     for method in ("PROPFIND", "LOCK", "GET"):
         metrics.route("/").observe(method, 405, 0.0)
@@ -124,13 +124,13 @@ def test_strangers_methods_share_a_label() -> None:
     assert 'dkv_http_requests_total{code="405",method="GET",route="/"} 1.0' in lines
 
 
-def test_two_nodes_in_one_process_do_not_meet() -> None:
+def test_two_metrics_registries_in_one_process_are_independent() -> None:
     one, other = Metrics("1"), Metrics("1")
     one.commit_duration.observe(1.0)
     assert "dkv_raft_commit_duration_seconds_count 0.0" in lines_of(other)
 
 
-def test_a_removed_peer_is_forgotten() -> None:
+def test_a_removed_peers_metrics_are_no_longer_exposed() -> None:
     metrics = Metrics("1")
     metrics.peer_round_trip("n2").observe(1.0)
     metrics.forget_peer("n2")
@@ -138,13 +138,13 @@ def test_a_removed_peer_is_forgotten() -> None:
     assert not [line for line in lines_of(metrics) if 'peer="n2"' in line]
 
 
-def test_openmetrics_on_request() -> None:
+def test_metrics_use_the_openmetrics_format_when_the_accept_header_asks_for_it() -> None:
     body, content_type = Metrics("1").expose("application/openmetrics-text; version=1.0.0")
     assert content_type.startswith("application/openmetrics-text")
     assert body.endswith(b"# EOF\n")
 
 
-def test_what_a_node_does_not_know_is_left_out_and_a_zero_is_told() -> None:
+def test_unknown_metric_values_are_omitted_but_zeros_are_exposed() -> None:
     metrics = Metrics("0")
     metrics.watch(lambda: Figures(disk_free_bytes=0, troubles={"disk_full": True, "no_vote": False}))
     lines = lines_of(metrics)
@@ -165,7 +165,7 @@ def test_what_a_node_does_not_know_is_left_out_and_a_zero_is_told() -> None:
         (["no_such_metric"], []),
     ],
 )
-def test_a_scrape_of_some_names(names: list[str], found: list[str]) -> None:
+def test_a_scrape_filtered_by_name_returns_only_the_matching_metrics(names: list[str], found: list[str]) -> None:
     lines = Metrics("1").expose("", names)[0].decode().splitlines()
     assert [line.split()[2] for line in lines if line.startswith("# TYPE")] == found
 

@@ -21,23 +21,23 @@ def transfer(window: TransferWindow, latency_s: float, bytes_per_s: float) -> li
 
 
 @pytest.mark.parametrize("latency_s", [0.0, 0.4, 3.0])
-def test_a_fast_link_soon_gets_the_largest_window(latency_s):
+def test_a_fast_link_reaches_the_maximum_transfer_window_within_ten_rounds(latency_s):
     assert transfer(TransferWindow(LEAST, MOST), latency_s, FAST)[9] == MOST
 
 
 @pytest.mark.parametrize("latency_s", [0.0, 0.4])
-def test_a_slow_link_is_never_filled_for_an_election_timeout(latency_s):
+def test_queueing_delay_on_a_slow_link_stays_below_twice_the_target(latency_s):
     assert QUEUE_S <= max(transfer(TransferWindow(LEAST, MOST), latency_s, SLOW)) / SLOW < 2 * QUEUE_S
 
 
 @pytest.mark.parametrize("followers", [2, 4])
-def test_an_import_never_fills_a_leaders_slow_link_for_an_election_timeout(followers):
+def test_an_imports_queueing_delay_on_a_slow_link_stays_below_the_election_timeout(followers):
     bytes_per_s = SLOW / followers
     sizes = transfer(TransferWindow(WINDOW_BYTES_MIN, MOST), 0.01, bytes_per_s)
     assert max(sizes) / bytes_per_s < Options().election_timeout_min_s
 
 
-def test_the_window_shrinks_at_once_when_the_link_is_narrowed():
+def test_the_window_shrinks_immediately_when_bandwidth_drops():
     window = TransferWindow(LEAST, MOST)
     transfer(window, 0.01, FAST)
     assert transfer(window, 0.01, SLOW)[0] / SLOW < 2 * QUEUE_S

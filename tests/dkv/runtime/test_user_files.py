@@ -43,7 +43,7 @@ def data_dir(text: str, **more: str) -> Path:
 
 
 @pytest.mark.parametrize("source", ["flag", "variable", "file"])
-def test_every_path_may_begin_with_a_tilde(home: Path, source: str) -> None:
+def test_a_leading_tilde_is_expanded_in_every_path_setting(home: Path, source: str) -> None:
     assert {name for name, parse in config._PARSE.items() if parse is config._path} == set(FILES)
     (home / "file").write_text(KEY)
     paths = {"data_dir": "~/data", **dict.fromkeys(FILES, "~/file")}
@@ -58,19 +58,19 @@ def test_every_path_may_begin_with_a_tilde(home: Path, source: str) -> None:
     assert {getattr(loaded, name) for name in FILES} == {home / "file"}
 
 
-def test_so_may_those_of_clients(home: Path) -> None:
+def test_a_leading_tilde_is_expanded_in_a_clients_token_and_ca_paths(home: Path) -> None:
     (home / "token").write_text(KEY)
     dkv("certs", home, "n1")
     assert _read_token("~/token") == KEY
     assert len(tls_for([], "~/ca.pem").get_ca_certs()) == 1
 
 
-def test_restore_writes_where_the_node_will_look(home: Path) -> None:
+def test_restore_expands_a_tilde_in_the_data_directory_as_the_node_does(home: Path) -> None:
     dkv("restore", NEWEST, "--data-dir=~/data")
     assert (data_dir("~/data") / "log.db").samefile(home / "data/log.db")
 
 
-def test_data_in_a_folder_called_tilde_are_opened_with_a_warning(home: Path) -> None:
+def test_data_in_a_directory_literally_named_tilde_is_opened_with_a_warning(home: Path) -> None:
     old = with_data(Path.cwd() / "~/data")
     (old / "secret").write_text(KEY)
     (home / "data").mkdir()
@@ -80,20 +80,22 @@ def test_data_in_a_folder_called_tilde_are_opened_with_a_warning(home: Path) -> 
     assert str(old) in loaded.remarks()[0]
 
 
-def test_data_in_both_places_are_refused_until_one_is_named(home: Path) -> None:
+def test_a_tilde_path_is_refused_if_both_home_and_a_literal_tilde_directory_hold_data(home: Path) -> None:
     old, new = with_data(Path.cwd() / "~/data"), with_data(home / "data")
     with pytest.raises(StartupError, match=re.escape(f"both {new} and {old} hold files")):
         data_dir("~/data")
     assert (data_dir("./~/data"), data_dir(str(new))) == (old, new)
 
 
-def test_a_link_called_tilde_to_the_home_directory_is_no_second_place(home: Path) -> None:
+def test_a_symlink_named_tilde_to_the_home_directory_causes_no_ambiguity_error(home: Path) -> None:
     Path("~").symlink_to(home)
     assert with_data(home / "data") == data_dir("~/data").resolve()
 
 
 @pytest.mark.parametrize("started_in", ["home", "etc"])
-def test_data_from_another_working_directory_are_named(tmp_path: Path, home: Path, started_in: str) -> None:
+def test_startup_error_names_data_left_in_a_literal_tilde_directory_elsewhere(
+    tmp_path: Path, home: Path, started_in: str
+) -> None:
     old, file = with_data(tmp_path / started_in / "~/data"), tmp_path / "etc/dkv.toml"
     file.touch()
     with pytest.raises(StartupError, match=re.escape(f"{home / 'data'} has no data, but {old} has")):
@@ -116,7 +118,7 @@ def test_tokens_are_read_in_any_encoding(encoding: str) -> None:
 
 @pytest.mark.parametrize("name", ["n1.pem", "n1-key.pem", "ca.pem"])
 @pytest.mark.slow
-def test_a_pem_file_may_have_a_byte_order_mark_and_utf_16_is_named(home: Path, name: str) -> None:
+def test_a_pem_file_may_have_a_utf_8_bom_but_utf_16_is_refused_with_advice(home: Path, name: str) -> None:
     dkv("certs", home, "n1")
     files, text = (home / "n1.pem", home / "n1-key.pem", home / "ca.pem"), (home / name).read_text()
     (home / name).write_text(text, "utf-8-sig", newline="\r\n")

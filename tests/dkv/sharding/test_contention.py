@@ -24,13 +24,13 @@ def writes(*keys):
         ([writes("a")], -1, False),
     ],
 )
-def test_only_what_was_taken_lately_is_likely_to_be(asked, after_s, is_likely):
+def test_only_keys_and_prefixes_with_a_recent_conflict_are_predicted_to_conflict(asked, after_s, is_likely):
     contention = Contention()
     contention.note([writes("a", "b"), KeySet(prefix="p/", clears=True)], NOW)
     assert contention.is_likely(asked, NOW + after_s) is is_likely
 
 
-def test_a_steady_rush_for_some_keys_does_not_keep_others_remembered():
+def test_repeated_conflicts_on_a_hot_key_do_not_delay_the_expiry_of_other_keys():
     contention = Contention()
     contention.note([writes("once")], NOW)
     for tenth in range(1, 12):
@@ -39,7 +39,7 @@ def test_a_steady_rush_for_some_keys_does_not_keep_others_remembered():
     assert (contention.is_likely([writes("once")], end), contention.is_likely([writes("hot")], end)) == (False, True)
 
 
-def test_no_more_is_taken_in_once_it_is_full():
+def test_the_contention_record_ignores_new_keys_once_it_is_full():
     contention = Contention()
     contention.note([writes(*map(str, range(NAMES_MAX))), writes("late")], NOW)
     assert (contention.is_likely([writes("0")], NOW), contention.is_likely([writes("late")], NOW)) == (True, False)

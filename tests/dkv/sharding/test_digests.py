@@ -31,7 +31,7 @@ def test_only_a_majority_that_agrees_contradicts(others, voters, agreeing, disse
     assert compare(MINE, others, list(voters)) == (set(agreeing), set(dissenting), contradicted_at)
 
 
-def test_replicas_at_different_entries_have_indexes_in_common():
+def test_replicas_at_different_applied_indexes_share_digests_to_compare():
     def applied_to(last_index):
         machine = KeyValue()
         for index in range(2, last_index + 1):

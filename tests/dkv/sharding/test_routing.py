@@ -14,7 +14,7 @@ def local_group(repairs):
 
 
 @pytest.mark.plain
-def test_repairs_stay_counted_when_their_replica_leaves_and_comes_back():
+def test_the_repair_count_includes_replicas_that_were_removed():
     routing = Routing(local_group(1), Mock(), Mock(), Mock())
     routing.local[2] = local_group(3)
     routing.remove(2)
@@ -25,7 +25,7 @@ def test_repairs_stay_counted_when_their_replica_leaves_and_comes_back():
 
 @pytest.mark.plain
 @pytest.mark.asyncio
-async def test_time_at_a_former_leader_is_no_time_without_a_leader():
+async def test_time_spent_asking_a_former_leader_does_not_count_as_time_without_a_leader():
     routing = Routing(local_group(0), Mock(), Mock(), Mock())
     routing.table = SimpleNamespace(groups={2: SimpleNamespace(hosts=["n2"])})
     routing.leader = lambda group: "n2"

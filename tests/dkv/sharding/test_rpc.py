@@ -49,7 +49,7 @@ class Pair:
         return self.nodes["a"].ask("b", request, bytes, self.clock.now() + within_s)
 
 
-async def test_each_is_served_once_and_gets_its_own_answer():
+async def test_each_rpc_is_served_once_despite_duplicate_frames_and_gets_its_own_answer():
     pair = Pair()
     await pair.ask(Zeros(0))
     pair.served.clear()
@@ -73,7 +73,7 @@ async def test_a_frame_that_comes_again_after_a_restart_is_not_served_again():
     assert pair.served == [1, 3, 4]
 
 
-async def test_nothing_leaves_before_the_other_process_is_known():
+async def test_no_request_is_sent_until_the_peers_incarnation_is_known():
     pair = Pair()
     pair.copies = 0
     waiting = asyncio.ensure_future(pair.ask(Zeros(1)))
@@ -86,13 +86,13 @@ async def test_nothing_leaves_before_the_other_process_is_known():
     assert not any(b"Zeros" in body for _, frames in pair.sent for _, body in frames)
 
 
-async def test_an_error_arrives_as_it_was_raised():
+async def test_a_remote_error_reaches_the_caller_with_its_type_leader_hint_and_outcome():
     with pytest.raises(NotLeader, match="Not here") as caught:
         await Pair().ask(Zeros(-1))
     assert (caught.value.leader, caught.value.outcome) == (LeaderHint("c", "c:1"), Outcome.NOT_APPLIED)
 
 
-async def test_what_cannot_be_served_is_refused_and_ends_no_node():
+async def test_garbage_unknown_requests_and_oversized_answers_do_not_stop_the_node():
     pair = Pair()
     pair.nodes["b"].deliver("a", b"\xc1garbage")
     with pytest.raises(Unimplemented):
@@ -102,7 +102,7 @@ async def test_what_cannot_be_served_is_refused_and_ends_no_node():
     assert pair.served == [ANSWER_BYTES_MAX]
 
 
-async def test_the_outcome_is_unknown_once_it_has_left():
+async def test_a_failed_rpc_has_unknown_outcome_only_if_it_was_already_sent():
     pair = Pair()
     await pair.ask(Zeros(0))
     pair.copies = 0
@@ -139,7 +139,7 @@ async def test_a_bulk_request_waits_for_a_congested_link():
     assert await asking == bytes(3)
 
 
-async def test_a_bulk_request_on_a_congested_link_ends_at_its_deadline():
+async def test_a_bulk_request_on_a_congested_link_times_out_at_its_deadline():
     pair = Pair()
     await pair.ask(Zeros(0))
     pair.copies = 0
@@ -148,6 +148,6 @@ async def test_a_bulk_request_on_a_congested_link_ends_at_its_deadline():
         await asyncio.wait_for(asking, 60)
 
 
-async def test_a_bulk_request_is_lost_once_a_later_request_is_answered():
+async def test_an_unanswered_bulk_request_times_out_once_a_later_request_is_answered():
     with pytest.raises(Timeout, match="did not answer"):
         await (await held_bulk_request(Pair()))

@@ -27,7 +27,7 @@ def delay_ms_after(entries, flush_ms, voters=3):
     ("flush_ms", "round_trip_ms", "delay_ms"),
     [(0.2, 0.3, 11), (2, 1, 16), (8, 1, 28), (20, 0, 50), (1, 3, 2), (4, 10, 4), (0, 40, 2)],
 )
-def test_the_delay_follows_flush_and_round_trip(flush_ms, round_trip_ms, delay_ms):
+def test_the_batch_delay_depends_on_flush_time_and_round_trip_time(flush_ms, round_trip_ms, delay_ms):
     assert delay_ms_after([(99, flush_ms + round_trip_ms, 3)], flush_ms) == delay_ms
 
 
@@ -40,11 +40,11 @@ def test_the_delay_follows_flush_and_round_trip(flush_ms, round_trip_ms, delay_m
         pytest.param([(98, 1, 1), (99, 40, 3)], 2, id="a founder that was alone"),
     ],
 )
-def test_only_a_recent_entry_of_the_same_voters_shows_a_near_majority(entries, delay_ms):
+def test_the_batch_delay_uses_only_recent_entries_with_the_same_voter_count(entries, delay_ms):
     assert delay_ms_after(entries, 0.5) == delay_ms
 
 
-def test_writes_go_when_the_last_entry_has_ended():
+def test_held_writes_are_released_when_the_last_entry_in_flight_completes():
     batch_delay = BatchDelay()
     batch_delay.proposed(0.0, 3, 0.0, 1, 100)
     batch_delay.proposed(0.0, 3, 0.0, 1, 100)
@@ -54,7 +54,7 @@ def test_writes_go_when_the_last_entry_has_ended():
     assert not held_until(batch_delay, 0.0)
 
 
-def test_a_large_group_waits_longer_for_its_entry_in_flight():
+def test_a_large_group_holds_writes_longer_while_an_entry_is_in_flight():
     for voters, holds in ((9, False), (25, True)):
         batch_delay = BatchDelay()
         batch_delay.proposed(0.0, voters, 0.0, 1, 100)
@@ -73,7 +73,9 @@ def test_a_large_group_waits_longer_for_its_entry_in_flight():
         pytest.param(0.002, 0.04, 4000, False, False, id="between regions"),
     ],
 )
-def test_when_a_write_waits_for_other_clients(flush_s, entry_s, size_bytes, is_urgent, is_held):
+def test_writes_are_held_for_other_clients_only_until_the_usual_batch_size_is_reached(
+    flush_s, entry_s, size_bytes, is_urgent, is_held
+):
     batch_delay = BatchDelay()
     for now in (1.0, 2.0):
         batch_delay.proposed(now - entry_s, 3, flush_s, 4, size_bytes)

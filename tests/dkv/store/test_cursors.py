@@ -16,20 +16,20 @@ NATURAL = st.integers(0, REVISION_MAX)
     positions=st.lists(st.builds(Position, NATURAL, NATURAL, NATURAL), max_size=5).map(tuple),
     after=st.none() | st.text(st.characters(exclude_categories=["Cs"]), max_size=50),
 )
-def test_a_token_comes_back_as_it_was(positions, after):
+def test_a_cursor_token_is_url_safe_and_decodes_to_the_same_cursor(positions, after):
     token = Cursor(fingerprint(CLUSTER), positions, after)
     text = encode_cursor(token)
     assert text.replace("-", "").replace("_", "").isalnum()
     assert decode_cursor(text, CLUSTER) == token
 
 
-def test_the_longest_key_fits():
+def test_a_cursor_with_the_longest_key_fits_the_token_length_limit():
     token = Cursor(fingerprint(CLUSTER), tuple(Position(group, REVISION_MAX, 2048) for group in range(64)), "k" * 4096)
     assert len(encode_cursor(token)) <= TOKEN_CHARS_MAX
 
 
 @pytest.mark.parametrize("text", ["", "abc", "ä", "a b", "=", "k" * (TOKEN_CHARS_MAX + 1), "kwEB"])
-def test_what_is_no_token_is_refused(text):
+def test_a_malformed_cursor_token_is_refused(text):
     with pytest.raises(BadRequest, match="token"):
         decode_cursor(text, CLUSTER)
 

@@ -79,30 +79,30 @@ def open_loop(leader, rate_per_s):
     return leader
 
 
-def test_a_lone_writer_never_waits():
+def test_batching_does_not_delay_a_single_writer():
     assert closed_loop(Leader(), 1).commits_per_write() == pytest.approx(1)
 
 
 @pytest.mark.parametrize("clients", [2, 4, 16])
-def test_writers_in_a_loop_share_one_commit(clients):
+def test_batching_lets_closed_loop_writers_share_one_commit(clients):
     assert closed_loop(Leader(gathers=False), clients).commits_per_write(1) > 1.9
     assert closed_loop(Leader(), clients).commits_per_write(1) < 1.1
 
 
 @pytest.mark.parametrize("clients", [2, 4, 16])
 @pytest.mark.parametrize("pause_s", [0.001, 0.003, 0.01, 0.05])
-def test_writers_that_pause_lose_under_five_per_cent(clients, pause_s):
+def test_batching_adds_under_five_per_cent_latency_for_writers_that_pause(clients, pause_s):
     before = closed_loop(Leader(gathers=False), clients, pause_s).commits_per_write()
     assert closed_loop(Leader(), clients, pause_s).commits_per_write() < 1.05 * before
 
 
 @pytest.mark.parametrize(("rate_per_s", "factor"), [(50, 1.02), (200, 0.95), (500, 0.92), (2000, 0.92)])
-def test_an_open_loop_is_not_held_back(rate_per_s, factor):
+def test_batching_adds_little_latency_to_open_loop_writes(rate_per_s, factor):
     before = open_loop(Leader(gathers=False), rate_per_s).commits_per_write()
     assert open_loop(Leader(), rate_per_s).commits_per_write() < factor * before
 
 
-def test_gathering_resumes_within_a_second_after_an_open_loop():
+def test_batching_resumes_within_a_second_after_an_open_loop_load_ends():
     leader = open_loop(Leader(), 500)
     leader.commits_per_write()
     closed_loop(leader, 4).commits_per_write(1)

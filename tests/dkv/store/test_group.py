@@ -73,7 +73,9 @@ async def test_a_turn_takes_a_bounded_number_of_commands_and_the_next_one_the_re
 
 
 @pytest.mark.asyncio
-async def test_writes_gather_while_an_entry_is_on_its_way(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writes_arriving_while_an_entry_is_in_flight_are_batched_into_the_next(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(batch_delay, "QUEUE_S", 60.0)
     inside.replica.hold = True
     first = asyncio.ensure_future(write(inside, put("a")))
@@ -90,7 +92,9 @@ async def test_writes_gather_while_an_entry_is_on_its_way(inside: Inside, monkey
 
 
 @pytest.mark.asyncio
-async def test_an_entry_that_takes_long_holds_nobody_up(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_entry_in_flight_holds_later_writes_only_for_a_bounded_time(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(batch_delay, "QUEUE_S", 0.01)
     inside.replica.hold = True
     requests = [asyncio.ensure_future(write(inside, put("a")))]
@@ -124,7 +128,7 @@ async def test_two_writes_of_one_key_get_two_revisions(inside: Inside) -> None:
 
 
 @pytest.mark.asyncio
-async def test_reads_of_a_turn_share_a_round(inside: Inside) -> None:
+async def test_reads_in_one_turn_share_one_leadership_confirmation_round(inside: Inside) -> None:
     await write(inside, put("a"))
     replies = await asyncio.gather(read(inside, "a", "b"), read(inside, "b"))
     assert inside.replica.rounds == 1
@@ -145,7 +149,9 @@ async def test_a_strong_read_goes_through_the_log(inside: Inside) -> None:
     [(N2, NotLeader, "n2 at 127.0.0.1:30002 is"), (None, NoLeader, "No leader"), ("x.0", NoLeader, "No leader")],
 )
 @pytest.mark.asyncio
-async def test_a_follower_says_who_leads(inside: Inside, leader: str | None, error: type[Exception], says: str) -> None:
+async def test_a_follower_refuses_leader_only_requests_and_names_the_leader(
+    inside: Inside, leader: str | None, error: type[Exception], says: str
+) -> None:
     inside.replica.follow(leader)
     await inside.turn()
     for request in (write(inside, put("a")), read(inside, level=Level.WEAK), read(inside, level=Level.STRONG)):
@@ -193,7 +199,7 @@ async def test_a_leader_deposed_before_the_append_names_its_successor(inside: In
 
 
 @pytest.mark.asyncio
-async def test_a_leader_deposed_after_the_append_does_not_know(inside: Inside) -> None:
+async def test_a_write_has_unknown_outcome_if_the_leader_is_deposed_after_the_append(inside: Inside) -> None:
     inside.replica.refusal = LeadershipLost("deposed")
     requests = await asyncio.gather(*(write(inside, put(key)) for key in "ab"), return_exceptions=True)
     assert [type(error) for error in requests] == [LeadershipLost, LeadershipLost]
@@ -203,7 +209,7 @@ async def test_a_leader_deposed_after_the_append_does_not_know(inside: Inside) -
 
 
 @pytest.mark.asyncio
-async def test_deadlines(inside: Inside) -> None:
+async def test_a_timed_out_write_has_unknown_outcome_and_a_timed_out_read_is_not_applied(inside: Inside) -> None:
     inside.replica.hold = True
     with pytest.raises(Timeout) as late:
         await write(inside, put("a"), seconds=0.03)
@@ -230,7 +236,9 @@ async def test_a_request_given_up_before_the_turn_is_never_appended(inside: Insi
 
 
 @pytest.mark.asyncio
-async def test_queues_are_bounded(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writes_beyond_the_request_count_or_byte_limit_are_refused_as_busy(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(store_module, "REQUESTS_MAX", 2)
     outcomes = await asyncio.gather(*(write(inside, put(key)) for key in "abc"), return_exceptions=True)
     assert [isinstance(outcome, Busy) for outcome in outcomes] == [False, False, True]
@@ -244,7 +252,7 @@ async def test_queues_are_bounded(inside: Inside, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.asyncio
-async def test_a_batch_beyond_an_entry_is_refused(inside: Inside) -> None:
+async def test_a_batch_too_large_for_one_log_entry_is_refused(inside: Inside) -> None:
     with pytest.raises(TooLarge):
         await write(inside, *(put(f"k{number}", "v" * 1_000_000) for number in range(3)))
     assert inside.store.pending == 0
@@ -259,7 +267,7 @@ async def test_a_batch_beyond_an_entry_is_refused(inside: Inside) -> None:
         pytest.param(100, "member", id="all but full"),
     ],
 )
-async def test_what_a_nearly_full_disk_still_takes(
+async def test_a_nearly_full_disk_still_accepts_deletes_membership_writes_and_reads(
     inside: Inside, monkeypatch: pytest.MonkeyPatch, free: int, takes: str
 ) -> None:
     """Deletes make room, and who belongs to the cluster has to be written. Reads go on whatever the disk says."""
@@ -284,7 +292,7 @@ async def test_what_a_nearly_full_disk_still_takes(
 
 
 @pytest.mark.asyncio
-async def test_what_waits_for_a_turn_is_refused_when_the_disk_is_full(inside: Inside) -> None:
+async def test_queued_writes_fail_as_not_applied_when_the_disk_becomes_full(inside: Inside) -> None:
     waiting = asyncio.ensure_future(write(inside, put("a")))
     await asyncio.sleep(0)
     inside.store.refuse(NoSpace("full"))
@@ -296,7 +304,7 @@ async def test_what_waits_for_a_turn_is_refused_when_the_disk_is_full(inside: In
 
 @pytest.mark.parametrize("level", [Level.NONE, Level.WEAK, Level.LINEARIZABLE])
 @pytest.mark.asyncio
-async def test_read_your_writes(inside: Inside, level: Level) -> None:
+async def test_a_read_with_min_index_is_served_only_once_that_index_is_applied(inside: Inside, level: Level) -> None:
     results = await write(inside, put("a"))
     assert (await read(inside, "a", level=level, min_index=results[0].revision)).index == 2
     with pytest.raises(Timeout, match="index 3") as late:
@@ -310,7 +318,9 @@ async def test_read_your_writes(inside: Inside, level: Level) -> None:
     ids=["healthy", "catching up", "its leader died just now", "never heard one"],
 )
 @pytest.mark.asyncio
-async def test_freshness(inside: Inside, leader: str | None, age_s: float, fresh: bool) -> None:
+async def test_a_read_with_a_freshness_limit_times_out_if_the_replica_is_too_stale(
+    inside: Inside, leader: str | None, age_s: float, fresh: bool
+) -> None:
     inside.replica.follow(leader)
     inside.replica.freshness.state_age_s = age_s
     inside.replica.freshness.current_at = inside.soon(-age_s)
@@ -322,7 +332,7 @@ async def test_freshness(inside: Inside, leader: str | None, age_s: float, fresh
 
 
 @pytest.mark.asyncio
-async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait(inside: Inside) -> None:
+async def test_freshness_reads_share_one_confirmation_that_is_renewed_in_the_background(inside: Inside) -> None:
     inside.replica.follow(N2)
     for _ in range(3):
         await read(inside, "a", level=Level.NONE, freshness_s=1000)
@@ -340,7 +350,9 @@ async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait
     ids=["messages come late", "between two heartbeats", "leader froze"],
 )
 @pytest.mark.asyncio
-async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contact_s: float, fresh: bool) -> None:
+async def test_an_unconfirmed_freshness_read_is_served_only_after_recent_leader_contact(
+    inside: Inside, contact_s: float, fresh: bool
+) -> None:
     inside.clock.drift(0, 0.05)  # On a slow clock, a pause of this process does not look like silence.
     inside.replica.follow(N2)
     inside.replica.hold = True
@@ -354,7 +366,7 @@ async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contac
 
 
 @pytest.mark.asyncio
-async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(inside: Inside) -> None:
+async def test_a_freshness_confirmation_that_arrives_after_a_timeout_serves_the_next_read(inside: Inside) -> None:
     inside.replica.follow(N2)
     inside.replica.hold = True
     with pytest.raises(Timeout, match="older than"):
@@ -366,7 +378,7 @@ async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(inside
 
 
 @pytest.mark.asyncio
-async def test_keys_expire_though_nobody_writes(inside: Inside) -> None:
+async def test_keys_expire_without_any_client_writes(inside: Inside) -> None:
     await write(inside, put("a", ttl_ms=100), put("b"))
     inside.pass_time(1.0)
     await inside.turn()
@@ -381,7 +393,7 @@ async def test_keys_expire_though_nobody_writes(inside: Inside) -> None:
 
 @pytest.mark.parametrize("step_ms", [3_600_000, -3_600_000])
 @pytest.mark.asyncio
-async def test_a_wall_clock_that_is_set_ends_no_time_to_live_and_prolongs_none(inside: Inside, step_ms: int) -> None:
+async def test_a_wall_clock_step_neither_shortens_nor_extends_a_ttl(inside: Inside, step_ms: int) -> None:
     repeated = put("order", "1", id="order-17")
     (first,) = await write(inside, repeated)
     await write(inside, put("a", ttl_ms=5000))
@@ -398,7 +410,7 @@ async def test_a_wall_clock_that_is_set_ends_no_time_to_live_and_prolongs_none(i
 
 
 @pytest.mark.asyncio
-async def test_a_new_leader_goes_on_from_its_predecessors_time(inside: Inside) -> None:
+async def test_a_new_leader_continues_the_log_clock_from_its_predecessors_time(inside: Inside) -> None:
     inside.replica.follow(N2)
     theirs_ms = inside.wall_ms + 86_400_000
     payload = encode_batch(Batch(theirs_ms, [put("a", ttl_ms=5000)]))
@@ -416,7 +428,7 @@ async def test_a_new_leader_goes_on_from_its_predecessors_time(inside: Inside) -
 
 
 @pytest.mark.asyncio
-async def test_time_without_a_leader_does_not_count_and_time_between_elections_does(inside: Inside) -> None:
+async def test_a_ttl_runs_down_only_while_there_is_a_leader(inside: Inside) -> None:
     await write(inside, put("a", ttl_ms=60_000))
     for is_kept in (True, True, False):
         inside.replica.follow(None)
@@ -431,7 +443,9 @@ async def test_time_without_a_leader_does_not_count_and_time_between_elections_d
 
 
 @pytest.mark.asyncio
-async def test_a_write_that_meets_a_transfer_is_sent_to_the_successor(inside: Inside, monkeypatch) -> None:
+async def test_a_write_during_a_leadership_transfer_is_redirected_to_the_new_leader(
+    inside: Inside, monkeypatch
+) -> None:
     monkeypatch.setattr(store_module, "LEADER_WAIT_S", 60.0)
     inside.replica.hold = True
     request = asyncio.ensure_future(write(inside, put("a")))
@@ -450,7 +464,7 @@ async def test_a_write_that_meets_a_transfer_is_sent_to_the_successor(inside: In
 
 
 @pytest.mark.asyncio
-async def test_the_log_hears_of_the_time_while_a_key_waits_for_its_end(inside: Inside) -> None:
+async def test_clock_entries_are_logged_only_while_a_key_has_a_pending_ttl(inside: Inside) -> None:
     await write(inside, put("b"))
     entries = len(inside.replica.payloads)
     inside.pass_time(3600.0)
@@ -468,7 +482,7 @@ async def test_the_log_hears_of_the_time_while_a_key_waits_for_its_end(inside: I
 
 
 @pytest.mark.asyncio
-async def test_a_timer_wakes_for_the_next_expiry(inside: Inside) -> None:
+async def test_only_the_leader_sets_a_timer_for_the_next_key_expiry(inside: Inside) -> None:
     await write(inside, put("a", ttl_ms=100))
     assert 0.0 < inside.store.next_timer(inside.replica) - inside.clock.now() < 0.2
     inside.replica.follow(N2)
@@ -477,7 +491,7 @@ async def test_a_timer_wakes_for_the_next_expiry(inside: Inside) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_view(inside: Inside) -> None:
+async def test_the_store_view_reports_node_leader_term_and_applied_index(inside: Inside) -> None:
     view = inside.store.view()
     assert (view.node, view.leader.id, view.term, view.applied_index) == ("n1", "n1", 3, 1)
     inside.replica.follow(None)
@@ -486,7 +500,7 @@ async def test_the_view(inside: Inside) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_size_of_a_value_is_the_clusters_to_set(inside: Inside) -> None:
+async def test_the_value_size_limit_can_be_raised_by_a_cluster_setting(inside: Inside) -> None:
     large = "v" * (VALUE_BYTES_MAX + 1)
     with pytest.raises(TooLarge, match=f"the limit is {VALUE_BYTES_MAX} bytes"):
         await write(inside, put("a", large))
@@ -497,7 +511,7 @@ async def test_the_size_of_a_value_is_the_clusters_to_set(inside: Inside) -> Non
 
 
 @pytest.mark.asyncio
-async def test_what_an_older_member_could_not_read_is_refused(inside: Inside) -> None:
+async def test_commands_that_an_older_member_cannot_read_are_refused_until_the_upgrade(inside: Inside) -> None:
     for command in (command_of(Transaction([], [put("a")])), put("a", b"\xff")):
         with pytest.raises(UpgradePending, match="runs an older version"):
             await write(inside, command)
@@ -506,7 +520,7 @@ async def test_what_an_older_member_could_not_read_is_refused(inside: Inside) ->
 
 
 @pytest.mark.asyncio
-async def test_a_stale_read_first_has_applied_what_a_follower_has_put_off(inside: Inside) -> None:
+async def test_a_stale_read_waits_until_the_followers_deferred_entries_are_applied(inside: Inside) -> None:
     inside.replica.follower.deferred_index = inside.replica.applied_index + 1
     reading = asyncio.ensure_future(read(inside, "a", level=Level.NONE))
     await asyncio.sleep(0)
@@ -515,7 +529,7 @@ async def test_a_stale_read_first_has_applied_what_a_follower_has_put_off(inside
 
 
 @pytest.mark.asyncio
-async def test_only_a_leader_with_few_requests_invites_linearizable_reads(inside: Inside) -> None:
+async def test_only_a_lightly_loaded_leader_invites_clients_to_send_it_linearizable_reads(inside: Inside) -> None:
     async def invited(reads: int, writes: int = 0, **more: Any) -> set[bool]:
         writing = [write(inside, put("a")) for _ in range(writes)]
         replies = await asyncio.gather(*writing, *(read(inside, "a", **more) for _ in range(reads)))

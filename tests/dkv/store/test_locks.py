@@ -35,7 +35,7 @@ async def waiting(inside: Any, id: str) -> asyncio.Future:
     return woken
 
 
-async def test_a_grant_wakes_whose_it_is(inside: Any, lock_waiters: Any) -> None:
+async def test_a_grant_wakes_only_the_waiter_that_got_the_lock(inside: Any, lock_waiters: Any) -> None:
     await write(inside, lock("jobs", "a", 1000))
     first, second = [await waiting(inside, id) for id in ("b", "c")]
     await write(inside, unlock("jobs", "a"))
@@ -56,7 +56,9 @@ async def test_a_removed_waiter_is_neither_counted_nor_woken(inside: Any, lock_w
     assert not woken.done()
 
 
-async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) -> None:
+async def test_a_deposed_leader_fails_lock_waiters_but_keeps_their_place_in_the_queue(
+    inside: Any, lock_waiters: Any
+) -> None:
     await write(inside, lock("jobs", "a", 100_000))
     woken = await waiting(inside, "b")
     inside.replica.follow(member(2).identity)
@@ -65,13 +67,15 @@ async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) ->
         raise await woken
 
 
-async def test_not_before_all_members_know_locks(inside: Any) -> None:
+async def test_lock_and_renew_commands_are_refused_until_all_members_support_them(inside: Any) -> None:
     for command in (lock("jobs", "a", 10), Command(Op.RENEW, "k", ttl_ms=5)):
         with pytest.raises(UpgradePending):
             await write(inside, command)
 
 
-async def test_a_nearly_full_disk_costs_no_holder_the_lock(inside: Any, lock_waiters: Any) -> None:
+async def test_a_nearly_full_disk_refuses_new_locks_but_allows_renewal_and_unlock(
+    inside: Any, lock_waiters: Any
+) -> None:
     (held,) = await write(inside, lock("jobs", "a", 1000))
     inside.storage.free = 500
     inside.pass_time(60)

@@ -54,14 +54,14 @@ async def write(inside: Inside, *commands: Command) -> Any:
         (steps.command_of(steps.Freeze(1, [0])), False),
     ],
 )
-def test_what_grows(command: Command, is_refused: bool) -> None:
+def test_grows_identifies_the_commands_that_a_full_store_must_refuse(command: Command, is_refused: bool) -> None:
     machine = KeyValue()
     machine.apply(1, encode_batch(Batch(1, [ONCE, HOLD, WAIT])))
     assert grows(command, machine) is is_refused
 
 
 @pytest.mark.parametrize(("take", "give"), [(ONCE, DELETE), (HOLD, locks.unlock("l", "holder"))])
-def test_all_that_counts_can_be_given_back(take: Command, give: Command) -> None:
+def test_undoing_any_command_that_uses_quota_returns_the_estimate_to_zero(take: Command, give: Command) -> None:
     machine = KeyValue()
     machine.apply(1, encode_batch(Batch(1, [take])))
     assert estimate_bytes(machine) > 0
@@ -69,7 +69,7 @@ def test_all_that_counts_can_be_given_back(take: Command, give: Command) -> None
     assert estimate_bytes(machine) == 0
 
 
-def test_it_resumes_a_little_below_the_limit_or_when_that_is_raised() -> None:
+def test_a_full_quota_clears_a_little_below_the_limit_or_when_the_limit_is_raised() -> None:
     quota = Quota()
     steps = [(999, 1000, False), (1000, 1000, True), (950, 1000, True), (949, 1000, False), (999, 1000, False)]
     for used, limit, is_full in [*steps, (999, 900, True), (999, 1000, False)]:
@@ -79,7 +79,7 @@ def test_it_resumes_a_little_below_the_limit_or_when_that_is_raised() -> None:
 
 @pytest.mark.parametrize("growing", [SET, ONCE])
 @pytest.mark.asyncio
-async def test_a_batch_is_refused_whole(inside: Inside, growing: Command) -> None:
+async def test_a_full_store_refuses_the_whole_batch_if_one_command_adds_data(inside: Inside, growing: Command) -> None:
     await write(inside, Command(Op.SET, "old", "v"))
     inside.store.quota.follow(1000, LIMIT)
     with pytest.raises(NoSpace, match="n2 allows 1000 B") as caught:
@@ -92,7 +92,9 @@ async def test_a_batch_is_refused_whole(inside: Inside, growing: Command) -> Non
 
 @pytest.mark.parametrize("command", [ONCE, HOLD])
 @pytest.mark.asyncio
-async def test_a_repetition_gets_the_first_answer_even_before_that_is_known(inside: Inside, command: Command) -> None:
+async def test_a_retried_write_gets_its_original_result_even_if_the_store_has_become_full(
+    inside: Inside, command: Command
+) -> None:
     await write(inside, Command(Op.SET, features.KEY, str(features.LATEST)))
     inside.replica.hold = True
     first = asyncio.ensure_future(write(inside, command))
@@ -106,7 +108,7 @@ async def test_a_repetition_gets_the_first_answer_even_before_that_is_known(insi
 
 
 @pytest.mark.asyncio
-async def test_a_burst_cannot_run_far_beyond_the_limit(inside: Inside) -> None:
+async def test_a_burst_of_writes_cannot_exceed_the_quota_by_much(inside: Inside) -> None:
     inside.store.quota.follow(999, LIMIT)
     burst = [write(inside, Command(Op.SET, f"k{number}", "v" * 2**20)) for number in range(8)]
     outcomes = await asyncio.gather(*burst, write(inside, DELETE), return_exceptions=True)

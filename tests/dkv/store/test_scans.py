@@ -39,7 +39,7 @@ def keys(reply: ScanReply) -> list[str]:
 
 
 @pytest.mark.parametrize("level", Level)
-async def test_a_page_at_any_level(inside: Any, level: Level) -> None:
+async def test_a_scan_returns_a_page_at_every_consistency_level(inside: Any, level: Level) -> None:
     await fill(inside, "a", "b", "c")
     reply = await scan(inside, level=level)
     assert (keys(reply), reply.level) == (["a", "b"], level)
@@ -48,13 +48,13 @@ async def test_a_page_at_any_level(inside: Any, level: Level) -> None:
 
 
 @pytest.mark.parametrize("level", [Level.WEAK, Level.STRONG])
-async def test_the_leaders_state_is_at_the_leader(inside: Any, level: Level) -> None:
+async def test_a_follower_refuses_a_scan_at_a_level_that_needs_the_leader(inside: Any, level: Level) -> None:
     inside.replica.follow(member(2).identity)
     with pytest.raises(NotLeader, match="n2"):
         await scan(inside, level=level)
 
 
-async def test_no_page_is_older_than_the_first(inside: Any) -> None:
+async def test_a_later_scan_page_is_never_served_from_a_state_older_than_the_first_page(inside: Any) -> None:
     """A token may come to a node that is behind the one that gave it."""
     await fill(inside, "a", "b", "c")
     await fill(inside, "d")
@@ -67,7 +67,7 @@ async def test_no_page_is_older_than_the_first(inside: Any) -> None:
     assert keys(await scan(inside, first.next, level=Level.NONE)) == ["c", "d"]
 
 
-async def test_a_held_scan_reads_one_state_and_lets_it_go_at_its_end(inside: Any) -> None:
+async def test_a_snapshot_scan_reads_one_state_and_releases_it_after_the_last_page(inside: Any) -> None:
     await fill(inside, "a", "b", "c", "d", "e")
     first = await scan(inside, held=True)
     await fill(inside, "c1")
@@ -86,7 +86,7 @@ async def test_a_held_scan_reads_one_state_and_lets_it_go_at_its_end(inside: Any
     assert inside.scans._held._released == []
 
 
-async def test_what_fits_on_one_page_holds_nothing(inside: Any) -> None:
+async def test_a_snapshot_scan_that_fits_on_one_page_holds_no_snapshot(inside: Any) -> None:
     await fill(inside, "a", "b")
     assert (await scan(inside, held=True)).next is None
     assert len(inside.scans._held) == 0
@@ -98,7 +98,7 @@ async def lost(inside: Any, token: str | None) -> DkvError:
     return caught.value
 
 
-async def test_a_state_that_nobody_asks_for_is_let_go(inside: Any) -> None:
+async def test_an_idle_scan_snapshot_is_released_after_the_idle_timeout(inside: Any) -> None:
     await fill(inside, "a", "b", "c", "d", "e")
     first, other = await scan(inside, held=True), await scan(inside, held=True)
     inside.pass_time(module.IDLE_S_MAX - 1)
@@ -109,7 +109,9 @@ async def test_a_state_that_nobody_asks_for_is_let_go(inside: Any) -> None:
     assert keys(await scan(inside, second.next)) == ["e"]
 
 
-async def test_a_state_that_grows_too_large_is_let_go(inside: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_scan_snapshot_that_exceeds_its_memory_limit_is_released(
+    inside: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 500)
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
@@ -119,14 +121,14 @@ async def test_a_state_that_grows_too_large_is_let_go(inside: Any, monkeypatch: 
     assert len(inside.scans._held) == 0
 
 
-async def test_an_installed_snapshot_ends_what_was_held_of_the_state_before(inside: Any) -> None:
+async def test_installing_a_raft_snapshot_invalidates_open_snapshot_scans(inside: Any) -> None:
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
     inside.replica.machine = KeyValue.load(inside.replica.machine.freeze())
     await lost(inside, first.next)
 
 
-async def test_states_held_are_bounded_in_number(inside: Any) -> None:
+async def test_a_snapshot_scan_beyond_the_maximum_number_is_refused_as_busy(inside: Any) -> None:
     await fill(inside, "a", "b", "c")
     readers = [await scan(inside, held=True) for _ in range(module.HOLDS_MAX)]
     with pytest.raises(Busy, match="without snapshot"):
@@ -135,7 +137,7 @@ async def test_states_held_are_bounded_in_number(inside: Any) -> None:
     assert keys(await scan(inside, held=True)) == ["a", "b"]
 
 
-async def test_another_node_names_the_one_that_holds_the_state(inside: Any) -> None:
+async def test_a_snapshot_scan_continued_at_another_node_names_the_node_with_the_snapshot(inside: Any) -> None:
     await fill(inside, "a", "b", "c")
     first = await scan(inside, held=True)
     other = Scans(inside.store, inside.clock, cluster="c1", group=1, node="n2", first_number=1)
@@ -146,12 +148,12 @@ async def test_another_node_names_the_one_that_holds_the_state(inside: Any) -> N
         await stranger.scan(Scan(None, "", 2, False, False, first.next, Level.NONE), deadline=inside.soon())
 
 
-async def test_a_prefix_is_deleted_only_where_all_members_know_how(inside: Any) -> None:
+async def test_delete_prefix_is_refused_until_all_members_support_it(inside: Any) -> None:
     with pytest.raises(UpgradePending, match=r"needs dkv 0\.3 at every member"):
         await inside.store.write([Command(Op.DELETE_PREFIX, "a")], deadline=inside.soon())
 
 
-async def test_a_deleted_prefix_is_cleared_away_though_nobody_writes(
+async def test_the_rows_of_a_deleted_prefix_are_freed_without_further_client_writes(
     inside: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(KeyValue, "cleared_rows_max", 3)
@@ -207,7 +209,7 @@ def apply_at_once(inside: Any, *commands: Command) -> None:
 
 @pytest.mark.plain
 @pytest.mark.parametrize("level", Level)
-async def test_a_count_of_several_pages_is_of_one_state_at_its_level(expiring: Any, level: Level) -> None:
+async def test_a_count_over_several_pages_sees_one_state_at_the_requested_level(expiring: Any, level: Level) -> None:
     counting, index = await begin_count(expiring, level), expiring.store.applied_index
     apply_at_once(expiring, Command(Op.DELETE, "jobs/a"), Command(Op.SET, "jobs/z", ""))
     assert await counting == InspectReply(JOBS, index, level)
@@ -215,7 +217,7 @@ async def test_a_count_of_several_pages_is_of_one_state_at_its_level(expiring: A
 
 
 @pytest.mark.plain
-async def test_a_count_whose_state_is_lost_begins_again(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_count_restarts_when_its_snapshot_is_dropped(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_views, "HELD_BYTES_MAX", 0)
     counting = await begin_count(expiring)
     apply_at_once(expiring, Command(Op.DELETE, "jobs/a"), Command(Op.DELETE, "jobs/m9999"))
@@ -224,7 +226,9 @@ async def test_a_count_whose_state_is_lost_begins_again(expiring: Any, monkeypat
 
 @pytest.mark.plain
 @pytest.mark.slow
-async def test_long_counts_wait_for_a_place_and_leave_no_view(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_counts_beyond_the_concurrency_limit_wait_and_release_their_snapshots(
+    expiring: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(long_counts, "PAUSE_S", 60.0)
     cancelled = [await begin_count(expiring) for _ in range(long_counts.AT_ONCE_MAX)]
     last = asyncio.create_task(expiring.store.count(count_of_jobs(), deadline=expiring.soon(60)))

@@ -18,7 +18,7 @@ FOREVER = float("inf")
 
 
 @pytest.mark.asyncio
-async def test_the_node_that_goes_back_furthest_is_found() -> None:
+async def test_the_history_search_finds_the_node_with_the_longest_history() -> None:
     directory = Directory(member(1))
     directory.follow([member(number) for number in (1, 2, 3, 4, 5)], complete=True)
     answers: dict[str, Any] = {

@@ -270,7 +270,9 @@ class World:
 
 
 @pytest.mark.parametrize("seed", [*range(scaled(25)), 127, 319])
-def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watcher_of_several_groups_gets_each_keys_changes_once_and_in_order(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world = World(seed)
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", world.rng.choice([2, 10, 1000]))
     monkeypatch.setattr(watchers_module, "CHUNK_CHANGES", world.rng.choice([1, 3, 64]))
@@ -282,7 +284,7 @@ def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("seed", range(scaled(5)))
 @pytest.mark.parametrize("count_max", [1, 2, 5])
-def test_the_changes_of_one_entry_are_read_together_and_all_but_the_last_have_more(seed: int, count_max: int) -> None:
+def test_an_entrys_changes_are_read_together_with_more_set_on_all_but_the_last(seed: int, count_max: int) -> None:
     world = World(seed)
     world.run()
     merge = world.nodes[0].merge
@@ -318,7 +320,7 @@ def entry_of(merge: Merge, change: Change) -> tuple[int, int] | None:
     ],
 )
 @pytest.mark.slow
-def test_the_worlds_notice_a_rule_that_is_left_out(
+def test_the_merge_simulation_detects_a_deliberately_broken_rule(
     owner: object, name: str, broken: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def search() -> None:
@@ -331,7 +333,7 @@ def test_the_worlds_notice_a_rule_that_is_left_out(
         search()
 
 
-def test_a_group_that_stands_still_does_not_hold_up_the_others() -> None:
+def test_a_stalled_group_does_not_delay_watch_events_from_other_groups() -> None:
     world = World(3)
     world.run()
     while sum(bool(states[-1][2]) for states in world.states.values() if states) < 2:
@@ -349,7 +351,7 @@ def test_a_group_that_stands_still_does_not_hold_up_the_others() -> None:
 
 
 @pytest.mark.plain
-def test_what_transactions_write_counts_against_the_limit_of_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transaction_writes_count_towards_the_history_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "HISTORY_BYTES_MAX", 3 * history_module.SEGMENT_BYTES)
     world = World(0)
     part = entries.Part(then=[(0, Command(Op.SET, "large", "v" * history_module.SEGMENT_BYTES))])

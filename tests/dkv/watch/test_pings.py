@@ -22,7 +22,7 @@ def test_a_watcher_gets_a_ping_at_every_fifth_beat(beat_s: float) -> None:
     assert [beat for beat in range(1, 21) if pings.take_slice(beat * beat_s)] == [5, 10, 15, 20]
 
 
-def test_pings_that_are_on_time_are_sent_in_slices() -> None:
+def test_pings_that_are_on_time_are_sent_in_batches_of_bounded_size() -> None:
     pings = pings_of(SLICE_WRITES + 1)
     assert pings.take_slice(PING_S) == list(range(SLICE_WRITES))
     assert pings.has_due(PING_S)
@@ -30,18 +30,18 @@ def test_pings_that_are_on_time_are_sent_in_slices() -> None:
     assert not pings.has_due(PING_S)
 
 
-def test_a_busy_node_sends_all_late_pings_in_one_slice() -> None:
+def test_a_busy_node_sends_all_overdue_pings_in_one_batch() -> None:
     assert len(pings_of(1000).take_slice(PING_S + LATE_S)) == 1000
 
 
-def test_only_a_change_of_the_leader_s_state_is_sent_at_once() -> None:
+def test_watchers_are_pinged_at_once_only_when_the_leader_is_lost_or_regained() -> None:
     pings = pings_of(2)
     for now, is_leaderless, pinged in [(0.1, False, []), (0.2, True, [0, 1]), (0.3, True, []), (0.4, False, [0, 1])]:
         pings.report(now, is_leaderless=is_leaderless)
         assert pings.take_slice(now) == pinged
 
 
-def test_a_removed_watcher_gets_no_ping_and_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_removed_watcher_gets_no_ping_and_frees_its_place_in_the_ping_list(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pings_module, "PINGED_MAX", 2)
     pings = pings_of(2)
     assert not pings.has_room

@@ -12,7 +12,7 @@ def choices(source: PullSource, hosts: list[NodeId], now: float) -> set[NodeId]:
     return {source.choose(hosts, now, has_led_replica=False) for _ in hosts}
 
 
-def test_a_node_without_a_replica_follows_the_leader() -> None:
+def test_a_node_without_a_replica_pulls_history_from_the_current_leader() -> None:
     source = PullSource(ME, A)
     assert choices(source, [A, B, C], 0.0) == {A}
     source.answered(A, B)
@@ -35,7 +35,7 @@ def test_all_nodes_are_tried_again_when_all_have_failed() -> None:
     assert choices(source, [A, B], 0.1) == {A, B}
 
 
-def test_the_local_replica_is_kept_during_an_election_but_not_for_longer() -> None:
+def test_history_is_pulled_from_a_leaderless_local_replica_only_during_an_election() -> None:
     source = PullSource(ME, A)
     assert source.choose([ME, A, B], 0.0, has_led_replica=True) == ME
     source.answered(ME, None)

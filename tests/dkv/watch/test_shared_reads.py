@@ -34,7 +34,7 @@ class Key:
         return tasks
 
 
-async def test_those_who_ask_during_a_read_share_the_next_one_and_the_value():
+async def test_callers_arriving_during_a_read_share_the_next_read_and_its_value():
     key = Key()
     tasks = await key.ask(3)
     for revision in (1, 2, 3):
@@ -47,7 +47,7 @@ async def test_those_who_ask_during_a_read_share_the_next_one_and_the_value():
     assert key.reads.recent() is None
 
 
-async def test_another_reads_for_a_cancelled_reader_and_all_get_its_error():
+async def test_another_caller_takes_over_a_cancelled_read_and_all_callers_get_its_error():
     key = Key()
     first, *others = await key.ask(3)
     first.cancel()
@@ -57,7 +57,7 @@ async def test_another_reads_for_a_cancelled_reader_and_all_get_its_error():
     assert key.reads.recent() is None
 
 
-async def test_nobody_waits_for_another_read_beyond_its_own_deadline():
+async def test_a_caller_waiting_for_a_shared_read_times_out_at_its_own_deadline():
     key = Key()
     [first] = await key.ask(1)
     with pytest.raises(Timeout):

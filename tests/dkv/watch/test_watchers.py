@@ -154,7 +154,7 @@ def _behind(order: list[Place], place: Place) -> int:
 
 
 @pytest.mark.parametrize("seed", range(scaled(20)))
-def test_nothing_is_missed_and_nothing_comes_twice(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watcher_gets_every_change_of_its_prefix_exactly_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(seed)
     rng = world.rng
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", rng.choice([1, 10]))
@@ -188,7 +188,7 @@ def crowd(count: int, prefix: str = "") -> tuple[World, list[Connection]]:
     return world, world.connections
 
 
-def test_one_slice_is_bounded_however_many_watch() -> None:
+def test_one_step_writes_to_a_bounded_number_of_watchers() -> None:
     world, connections = crowd(1000)
     world.write()
     world.publish()
@@ -198,7 +198,7 @@ def test_one_slice_is_bounded_however_many_watch() -> None:
     assert all(each.events == connections[0].events for each in connections)
 
 
-def test_everybody_hears_within_a_heartbeat_that_it_is_connected() -> None:
+def test_every_idle_watcher_gets_a_heartbeat_within_the_heartbeat_interval() -> None:
     world, connections = crowd(100, "none")
     for each in connections:
         each.last = ""
@@ -208,7 +208,7 @@ def test_everybody_hears_within_a_heartbeat_that_it_is_connected() -> None:
     assert all(each.last for each in connections)
 
 
-def test_those_who_have_left_do_not_hold_up_the_heartbeats_of_the_rest() -> None:
+def test_removed_watchers_do_not_delay_the_heartbeats_of_the_remaining_ones() -> None:
     world, connections = crowd(300, "none")
     world.watchers.beat()
     world.settle()
@@ -224,7 +224,7 @@ def test_those_who_have_left_do_not_hold_up_the_heartbeats_of_the_rest() -> None
     assert stays.last
 
 
-def test_places_are_renewed_before_the_history_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_watchers_get_new_resume_tokens_before_the_history_is_trimmed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", 10)
     monkeypatch.setattr(history_module, "CHANGES_MAX", 400)
     monkeypatch.setattr(watchers_module, "CHANGES_MAX", 400)
@@ -237,7 +237,7 @@ def test_places_are_renewed_before_the_history_has_gone(monkeypatch: pytest.Monk
         assert all(world.node.history.reaches(place_of(each.last)) for each in connections)
 
 
-def test_all_are_sent_away_with_their_place_when_the_node_stops() -> None:
+def test_shutdown_ends_every_watch_with_an_up_to_date_resume_token() -> None:
     world, connections = crowd(100, "none")
     world.write()
     world.publish()
@@ -260,7 +260,9 @@ def resume(world: World, prefix: str, *, is_exact: bool = False) -> Connection:
 
 
 @pytest.mark.parametrize("chunk_changes", [1, 2, 64])
-def test_more_counts_only_the_changes_that_a_watch_gets(chunk_changes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_more_flag_considers_only_changes_that_match_the_watch(
+    chunk_changes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watchers_module, "CHUNK_CHANGES", chunk_changes)
     world = World(1)
     set_keys(world, "a", "ab", "ab", "ab", "a", "ab", "b")
@@ -270,7 +272,7 @@ def test_more_counts_only_the_changes_that_a_watch_gets(chunk_changes: int, monk
 
 
 @pytest.mark.parametrize(("cache_bytes", "encoded"), [(10**6, 1000), (1000, 3000)])
-def test_watchers_that_resume_from_one_token_share_what_fits_the_cache(
+def test_watchers_resuming_from_one_token_share_the_encoded_events_that_fit_the_cache(
     cache_bytes: int, encoded: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(chunk_cache, "CACHE_BYTES_MAX", cache_bytes)

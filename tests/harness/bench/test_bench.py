@@ -17,7 +17,7 @@ RUN = ("bench", "--against", "none", "--only", "set 1c", "--rounds", "1", "--sec
 
 
 @pytest.mark.slow
-def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) -> None:
+def test_bench_records_a_real_run_and_compare_finds_it_too_short_to_judge(harness: Harness, tmp_path: Path) -> None:
     """Beside the same dkv as another build, which is a peer like any other."""
     out, other = tmp_path / "result", tmp_path / "other"
     shutil.copytree(Path(dkv.__file__).parent, other / "dkv")
@@ -45,7 +45,7 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) -> None:
+def test_comparing_two_builds_in_one_round_gives_the_verdict_too_few_rounds(harness: Harness, tmp_path: Path) -> None:
     words = ("--tolerance", "10%", "--only", "set@follower", "--rounds", "1", "--seconds", "1")
     places = ("--build", str(Path(dkv.__file__).parents[1]), "--out", str(tmp_path / "run"))
     done = harness.run("-o", "json", "bench", *words, *places, "--port-offset", PORT_OFFSET)
@@ -77,19 +77,21 @@ def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) 
         (("--build", "/dev"), "--build /dev: no dkv is there"),
     ],
 )
-def test_wrong_usage(harness: Harness, words: tuple[str, ...], told: str, tmp_path: Path) -> None:
+def test_bench_with_invalid_arguments_exits_with_64_and_writes_nothing(
+    harness: Harness, words: tuple[str, ...], told: str, tmp_path: Path
+) -> None:
     done = harness.run("bench", *words, "--out", str(tmp_path / "none"))
     assert (done.code, told in done.err) == (64, True), done.err
     assert not (tmp_path / "none").exists()
 
 
 @pytest.mark.slow
-def test_what_is_no_run_is_not_compared(harness: Harness, tmp_path: Path) -> None:
+def test_compare_refuses_a_directory_that_is_not_a_benchmark_result(harness: Harness, tmp_path: Path) -> None:
     done = harness.run("compare", str(tmp_path), str(tmp_path))
     assert (done.code, "is not a benchmark directory" in done.err) == (3, True)
 
 
-def test_a_peer_that_is_not_here_is_left_out_with_a_word() -> None:
+def test_a_system_that_is_not_installed_is_left_out_with_installation_advice() -> None:
     here, missing = lineup.present(("dkv", "etcd"), Programs(etcd="/nowhere/etcd"))
     assert here == ("dkv",)
     assert missing == (

@@ -45,17 +45,17 @@ def rows(ratios, tolerance=0.1):
         ([0.5, 0.5], Change.FEW, 2, "UNDECIDED"),
     ],
 )
-def test_verdict(ratios, verdict, code, conclusion):
+def test_the_ratios_between_two_builds_determine_the_verdict_and_exit_code(ratios, verdict, code, conclusion):
     found = rows(ratios)
     assert ([row.verdict for row in found], build_comparison.exit_code(found)) == ([verdict], code)
     assert conclusion in build_comparison.text(found, 0.1)
 
 
-def test_nothing_measured_does_not_pass():
+def test_a_build_comparison_without_results_exits_with_2():
     assert build_comparison.exit_code([]) == 2
 
 
-def test_a_longer_time_is_slower():
+def test_a_longer_failover_time_gets_the_verdict_slower():
     figures = [
         Figure(system=system, name="failover", round=number, value=value, unit="s")
         for number in range(3)
@@ -65,13 +65,13 @@ def test_a_longer_time_is_slower():
     assert row.verdict is Change.SLOWER
 
 
-def test_the_interval_has_its_confidence():
+def test_the_confidence_interval_contains_the_true_ratio_in_95_per_cent_of_trials():
     rng = Random(1)
     intervals = [statistics.mean_ratio([rng.lognormvariate(0, 0.1) for _ in range(5)])[1] for _ in range(2000)]
     assert sum(interval.holds(1) for interval in intervals) / 2000 == pytest.approx(0.95, abs=0.015)
 
 
-def test_disturbed_turns_are_left_out_on_both_sides():
+def test_outlier_time_slices_are_dropped_for_both_builds():
     def of(*counts):
         return [LoadResult(duration_s=0.2, completed=count, latencies={5: count}) for count in counts]
 
@@ -83,7 +83,9 @@ def test_disturbed_turns_are_left_out_on_both_sides():
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("tolerance", "is_extended"), [(0.1, True), (None, False)])
-async def test_rounds_are_added_only_for_open_cells(tmp_path, monkeypatch, tolerance, is_extended):
+async def test_extra_rounds_are_run_only_for_workloads_whose_verdict_is_undecided(
+    tmp_path, monkeypatch, tolerance, is_extended
+):
     steady = synthetic.set_cell(1)
 
     async def measure_round(self, runner, builds, cells, number):
@@ -101,7 +103,7 @@ async def test_rounds_are_added_only_for_open_cells(tmp_path, monkeypatch, toler
 
 
 @pytest.mark.asyncio
-async def test_a_continued_run_gets_the_rounds_that_each_cell_lacks(tmp_path, monkeypatch):
+async def test_a_continued_run_measures_only_the_rounds_that_each_workload_lacks(tmp_path, monkeypatch):
     whole, halved, new = (synthetic.set_cell(connections) for connections in (1, 8, 64))
     measured = []
 
@@ -119,7 +121,7 @@ async def test_a_continued_run_gets_the_rounds_that_each_cell_lacks(tmp_path, mo
 
 
 @pytest.mark.asyncio
-async def test_a_cell_whose_slices_were_all_thrown_away_breaks_the_run(tmp_path, monkeypatch):
+async def test_a_run_fails_if_all_time_slices_of_a_workload_were_discarded(tmp_path, monkeypatch):
     async def measure_round(self, runner, builds, cells, number):
         for build in builds:
             runner.sample(sample(build, number, 1000))

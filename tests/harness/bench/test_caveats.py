@@ -26,7 +26,7 @@ def rounds(count: int = 5, **changes: Any) -> list[Sample]:
     return [synthetic.sample(Random(1), "dkv", synthetic.set_cell(), number, **fields) for number in range(count)]
 
 
-def test_a_clean_run_has_only_what_every_closed_loop_has() -> None:
+def test_a_clean_run_gets_no_caveat_except_the_standard_one_for_closed_loops() -> None:
     (only,) = told(*rounds())
     assert only.startswith(CLOSED)
     open_cell = synthetic.set_cell(loop=Loop.OPEN, offered_per_s=500)
@@ -49,51 +49,51 @@ def test_a_clean_run_has_only_what_every_closed_loop_has() -> None:
     ],
     ids=["generator", "failed", "two rounds", "one round", "hung", "load", "spread"],
 )
-def test_each_has_its_reason(samples: list[Sample], sentence: str) -> None:
+def test_each_measurement_problem_adds_exactly_its_own_caveat(samples: list[Sample], sentence: str) -> None:
     found = told(*samples)
     assert any(sentence in each for each in found), found
     assert len(found) == 2
 
 
-def test_just_below_the_limits_nothing_is_told() -> None:
+def test_cpu_use_and_load_average_just_below_their_limits_add_no_caveat() -> None:
     assert len(told(*rounds(generator_cores=0.8, load_average=6.0))) == 1
 
 
-def test_systems_of_one_cell_stand_together_and_many_are_counted() -> None:
+def test_a_caveat_groups_systems_by_workload_and_abbreviates_a_long_list() -> None:
     samples = synthetic.samples(Random(1), 2, ("dkv", "etcd"), [synthetic.set_cell(number) for number in range(1, 9)])
     (few,) = (sentence for sentence in told(*samples) if "Too few rounds" in sentence)
     assert "set at the leader, 1 in flight: dkv 2 rounds, etcd (JSON) 2 rounds;" in few
     assert "; and 10 more." in few
 
 
-def test_figures_alone_do_not_hide_a_busy_machine() -> None:
+def test_a_busy_machine_gets_a_caveat_even_in_a_run_without_load_samples() -> None:
     (busy,) = told(host={"processors": 2, "load_average_before": 10.1})
     assert "load average 10.1 in the median, 10.1 at most, on 2 CPUs" in busy
     assert told(host={"processors": 2, "load_average_before": 5.9}) == []
 
 
-def test_pauses_are_told_in_one_sentence() -> None:
+def test_all_machine_stalls_are_reported_in_one_caveat() -> None:
     found, _ = told(*rounds(), pauses_s=[6.7, 55.4])
     assert found.startswith("The machine stalled for up to 55.4 s, 2 times: ")
 
 
-def test_the_machines_speed_is_told_over_all_parts() -> None:
+def test_the_machine_baseline_covers_all_parts_of_a_continued_run() -> None:
     (_, found, _) = told(
         *rounds(), **{machine_speed.MANIFEST_KEY: [7_550]}, continued=[{machine_speed.MANIFEST_KEY: [15_100, 3_020]}]
     )
     assert found == "Machine baseline: a bare HTTP server answered 7,550/s (3,020–15,100)."
 
 
-def test_a_run_that_was_broken_off_says_so_first() -> None:
+def test_an_interrupted_run_reports_the_interruption_as_its_first_caveat() -> None:
     found = told(*rounds(), ended="interrupted", remarks=["n1 of etcd was slow", "it said so."])
     assert found[0].startswith("**The run did not finish** (interrupted)")
     assert found[1:3] == ["N1 of etcd was slow.", "It said so."]
 
 
-def test_nothing_hung_where_all_requests_wait_long() -> None:
+def test_no_hung_request_caveat_is_given_when_all_requests_are_slow() -> None:
     assert not any("hung" in sentence for sentence in told(*rounds(max_ms=2_600.0, p50_ms=1_500.0)))
 
 
-def test_a_system_without_a_counter_is_named() -> None:
+def test_a_system_without_a_request_counter_gets_a_caveat() -> None:
     told = [caveats(Recording("run", {}, tuple(rounds(connections=4, served=served)), ())) for served in (None, 9)]
     assert ["could not be checked against server metrics" in " ".join(each) for each in told] == [True, False]

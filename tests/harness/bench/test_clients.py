@@ -19,7 +19,9 @@ from tests.harness.command import PORT_OFFSET
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_each_way_gives_a_figure_and_a_false_claim_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_client_benchmark_records_a_result_unless_the_nodes_contradict_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name, value in {"NODES": 1, "IMPORTED_KEYS": 500, "TASKS": 8}.items():
         monkeypatch.setattr(clients, name, value)
     files, programs = RunFiles(tmp_path / "run", {}), lineup.Programs(port_offset=int(PORT_OFFSET))

@@ -22,11 +22,11 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return place / "__init__.py"
 
 
-def test_what_was_never_imported_is_compiled(package: Path) -> None:
+def test_compile_bytecode_compiles_a_module_that_was_never_imported(package: Path) -> None:
     assert commands.compile_bytecode() == ""
     assert Path(importlib.util.cache_from_source(str(package))).is_file()
 
 
-def test_what_cannot_be_compiled_is_told(package: Path) -> None:
+def test_compile_bytecode_returns_a_warning_if_a_module_cannot_be_compiled(package: Path) -> None:
     package.write_text("VALUE = (\n")
     assert "each start of a node compiled it" in commands.compile_bytecode()

@@ -71,13 +71,13 @@ def contender(path: Path, roles: str, kind: type[Contender] = DkvNodes) -> Any:
         (AdaptedNodes, "member member member", "n1"),
     ],
 )
-async def test_one_leads_if_all_others_follow(
+async def test_a_node_counts_as_leader_only_if_all_other_nodes_follow(
     tmp_path: Path, kind: type[Contender], roles: str, leader: str | None
 ) -> None:
     assert await contender(tmp_path, roles, kind).leader() == (leader and Leader(leader, 7))
 
 
-async def test_the_stopwatch_stops_at_the_first_acknowledgement_and_polls_nobody(
+async def test_first_acknowledged_returns_at_the_first_success_without_polling_node_roles(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contenders, "CHECK_S", 60.0)
@@ -95,7 +95,7 @@ async def test_the_stopwatch_stops_at_the_first_acknowledgement_and_polls_nobody
     assert nodes.system.observed == 0
 
 
-async def test_the_stopwatch_begins_attempts_however_many_are_open(tmp_path: Path) -> None:
+async def test_first_acknowledged_starts_new_attempts_while_earlier_ones_are_pending(tmp_path: Path) -> None:
     nodes, attempts, served = contender(tmp_path, "dead follower follower"), itertools.count(1), threading.Event()
     blind = list[int]()
 
@@ -111,7 +111,7 @@ async def test_the_stopwatch_begins_attempts_however_many_are_open(tmp_path: Pat
     assert blind == []
 
 
-async def test_an_attempt_that_raises_ends_the_stopwatch(tmp_path: Path) -> None:
+async def test_first_acknowledged_propagates_an_exception_from_an_attempt(tmp_path: Path) -> None:
     nodes = contender(tmp_path, "dead follower follower")
     nodes.acknowledges = lambda *_: 1 / 0
     with pytest.raises(ZeroDivisionError):
@@ -119,7 +119,7 @@ async def test_an_attempt_that_raises_ends_the_stopwatch(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(("names", "error"), [(["n1", "n2"], NodeDied), (["n2", "n3"], Undecided)])
-async def test_the_stopwatch_gives_up(
+async def test_first_acknowledged_raises_if_no_write_is_ever_acknowledged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: list[str], error: type[Exception]
 ) -> None:
     monkeypatch.setattr(contenders, "CHECK_S", 0.001)
@@ -130,7 +130,7 @@ async def test_the_stopwatch_gives_up(
         await nodes.first_acknowledged(names, 0.001)
 
 
-async def test_a_restart_ends_when_the_node_has_its_key_and_follows(
+async def test_a_restart_is_complete_when_the_node_has_the_last_key_and_is_a_follower(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(contenders, "STEADY_S", 0.0)

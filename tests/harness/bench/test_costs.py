@@ -15,20 +15,20 @@ TOLD = """0      0          127.0.0.1:50001      127.0.0.1:41000
 """
 
 
-def test_each_end_tells_what_it_sent() -> None:
+def test_parsing_ss_output_gives_the_bytes_sent_by_each_end_of_a_connection() -> None:
     near, far = ("127.0.0.1:50001", "127.0.0.1:41000"), ("127.0.0.1:41000", "127.0.0.1:50001")
     assert costs.parse(TOLD) == {near: 1_200, far: 0}
     assert costs.parse("") == {}
 
 
-def test_what_was_sent_between_two_looks() -> None:
+def test_sent_between_sums_the_bytes_sent_on_surviving_and_new_connections() -> None:
     before = {("a", "b"): 100, ("gone", "b"): 50}
     after = {("a", "b"): 130, ("new", "b"): 7}
     assert costs.sent_between(before, after) == 37
 
 
 @pytest.mark.skipif(shutil.which("ss") is None, reason="no ss on PATH (Debian: iproute2)")
-def test_a_real_connection_is_found_by_its_port() -> None:
+def test_the_bytes_sent_on_a_real_connection_are_measured_by_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)) as near, server.accept()[0] as far:

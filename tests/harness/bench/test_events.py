@@ -78,13 +78,13 @@ async def store(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Store]:
 
 
 @pytest.mark.asyncio
-async def test_healthy_nodes_take_turns(store: Store) -> None:
+async def test_reads_are_spread_evenly_over_healthy_nodes(store: Store) -> None:
     await store.read(300)
     assert (store.reads, len(store.connections)) == ({1: 100, 2: 100, 3: 100}, 3 * policy.CONNECTIONS_MIN)
 
 
 @pytest.mark.asyncio
-async def test_two_nodes_share_the_reads_between_which_writes_come(store: Store) -> None:
+async def test_reads_interleaved_with_writes_are_spread_evenly_over_two_healthy_nodes(store: Store) -> None:
     store.refusing.add(3)
     await store.read(3)
     store.reads.clear()
@@ -136,7 +136,9 @@ async def test_a_request_waits_for_the_first_node_that_returns(store: Store) -> 
 
 
 @pytest.mark.asyncio
-async def test_a_request_ends_with_the_last_failure(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_that_all_nodes_refuse_times_out_with_the_last_error(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(policy, "TIMEOUT_S", 0.1)
     store.refusing |= {1, 2, 3}
     with pytest.raises(Unknown, match="NO_LEADER"):
@@ -163,7 +165,7 @@ async def test_requests_begin_on_schedule_although_none_is_answered() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_late_answer_keeps_its_connection(store: Store) -> None:
+async def test_a_connection_whose_answer_comes_late_is_not_closed(store: Store) -> None:
     store.silent.add(1)
     await store.read()
     store.wakes.set()
@@ -171,14 +173,14 @@ async def test_a_late_answer_keeps_its_connection(store: Store) -> None:
     assert not any(connection.is_closed for connection in store.connections)
 
 
-def test_a_slow_quiet_window_is_a_caveat() -> None:
+def test_slow_requests_in_the_window_without_events_cause_a_caveat() -> None:
     rows = round_of("dkv", 1, 4.0)
     assert not list(tables.EventTable(LISTED, rows).caveats())
     rows[0].cost["slow_per_cent"] = 70.0
     assert "70 % of the quiet window's" in next(tables.EventTable(LISTED, rows).caveats())
 
 
-def test_the_columns() -> None:
+def test_the_chosen_client_variants_and_systems_determine_the_table_columns() -> None:
     peers = ("dkv", "etcd-grpc", "etcd", "nats")
     assert rounds.chosen("Client, common", peers) == ("dkv Client", "dkv", "etcd", "nats")
     assert rounds.chosen("none", peers) == ("etcd", "nats")
@@ -215,7 +217,7 @@ def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_summary_has_the_medians_of_what_a_flood_got_done(tmp_path: Path) -> None:
+def test_a_summary_shows_the_median_throughput_of_a_flood_event(tmp_path: Path) -> None:
     files, listed = RunFiles(tmp_path, {"git": ""}), EventList("mine", ("flood values",), 4.0, False, False)
     for number, per_s in enumerate((90, 10, 20), 1):
         tally = Tally("values", 64, 4, 4 * per_s, per_s, {"BUSY": 5, "TIMEOUT": 2}, 2)
@@ -241,7 +243,9 @@ def test_compare_judges_each_event(system: str, stall_s: float, code: int) -> No
 
 
 @pytest.mark.slow
-def test_a_real_run_in_two_parts(harness: Harness, tmp_path: Path) -> None:
+def test_a_real_events_run_in_two_parts_shows_the_injected_stall_for_every_client(
+    harness: Harness, tmp_path: Path
+) -> None:
     """All nodes stand still for a window of a second, so every client must show a stall of about that length."""
     out, harness = tmp_path / "result", dataclasses.replace(harness, timeout_s=2 * harness.timeout_s)
     run = ("bench", "--matrix", "events", "--events", "pause all; resume all", "--seconds", "1", "--rounds", "1")

@@ -11,7 +11,9 @@ from dkv_harness.bench.contenders import ONE_EACH
     ("in_flight", "nodes", "tried"),
     [(1, 1, (1,)), (1, 3, (1,)), (16, 1, (16, 4, 1)), (1_024, 1, (1_024, 16, 4, 1)), (64, 3, (64, 48, 12, 3))],
 )
-def test_candidates(in_flight: int, nodes: int, tried: tuple[int, ...]) -> None:
+def test_candidate_connection_counts_depend_on_requests_in_flight_and_node_count(
+    in_flight: int, nodes: int, tried: tuple[int, ...]
+) -> None:
     assert fairness.candidates(in_flight, (1, 4, 16, ONE_EACH), nodes) == tried
 
 
@@ -26,12 +28,14 @@ def test_candidates(in_flight: int, nodes: int, tried: tuple[int, ...]) -> None:
         ({64: 0}, 64, False),
     ],
 )
-def test_the_best_and_when_to_stop_looking(rates: dict[int, float], best: int, is_past: bool) -> None:
+def test_the_connection_count_search_picks_the_best_throughput_and_stops_past_it(
+    rates: dict[int, float], best: int, is_past: bool
+) -> None:
     assert (fairness.best(rates), fairness.is_past_best(rates)) == (best, is_past)
 
 
 @pytest.mark.parametrize(("served", "counts"), [(0, False), (999, False), (1_000, True), (1_080, True), (1_081, False)])
-def test_servers_must_have_counted_every_reply_and_little_else(served: int, counts: bool) -> None:
+def test_a_result_is_valid_only_if_server_counters_closely_match_the_replies(served: int, counts: bool) -> None:
     assert (fairness.disagreement(served, replies=1_000, unsure=64) == "") is counts
 
 
@@ -52,7 +56,7 @@ plain_total 5.0
 """
 
 
-def test_counters() -> None:
+def test_counter_sums_the_matching_series_of_a_prometheus_metric() -> None:
     assert fairness.counter(METRICS, "asked_total", ['code="200"'], ['route="/status"']) == 1_200_000
     found = [fairness.counter(METRICS, f"{name}_total", ()) for name in ("asked", "plain", "unused", "unknown")]
     assert found == [1_200_010, 5, 0, None]

@@ -59,7 +59,7 @@ def http_load(keys: int = 10) -> Traffic:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_an_open_loop_sends_what_was_intended() -> None:
+async def test_an_open_loop_sends_exactly_the_scheduled_number_of_requests() -> None:
     server, address = await served()
     async with server:
         counted = await openloop.load([address], 4, http_load(), 1.0, 200)
@@ -70,7 +70,7 @@ async def test_an_open_loop_sends_what_was_intended() -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_an_open_loop_counts_refusals() -> None:
+async def test_an_open_loop_counts_refused_requests_as_failures() -> None:
     server, address = await served(refuse_every=4)
     async with server:
         counted = await openloop.load([address], 4, http_load(), 1.0, 200)
@@ -79,14 +79,14 @@ async def test_an_open_loop_counts_refusals() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_an_open_loop_that_reaches_nobody_says_so() -> None:
+async def test_an_open_loop_that_cannot_connect_raises_an_error() -> None:
     with pytest.raises(HarnessError, match="no load"):
         await openloop.load(["127.0.0.1:1"], 1, http_load(), 1.0, 10)
 
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_pause_of_the_server_is_felt_by_all_who_came_meanwhile() -> None:
+async def test_a_server_pause_raises_the_latency_of_all_requests_scheduled_during_it() -> None:
     """Its first answer takes half a second, on its only connection: a closed loop would tell of one slow answer."""
     loop = asyncio.get_running_loop()
 
@@ -107,7 +107,7 @@ async def test_a_pause_of_the_server_is_felt_by_all_who_came_meanwhile() -> None
 
 
 @pytest.mark.asyncio
-async def test_filling_sends_each_request_until_it_is_taken() -> None:
+async def test_fill_retries_each_request_until_the_server_accepts_it() -> None:
     server, address = await served(refuse_every=5)
     requests = http_load(keys=30).requests
     async with server:
@@ -123,12 +123,12 @@ async def test_filling_sends_each_request_until_it_is_taken() -> None:
         (0, b"", "the connection was lost"),
     ],
 )
-def test_keys_that_are_refused_are_so_in_the_nodes_words(status: int, body: bytes, why: str) -> None:
+def test_the_message_for_refused_keys_quotes_the_nodes_error(status: int, body: bytes, why: str) -> None:
     assert re.fullmatch(why, refusal(status, body))
 
 
 @pytest.mark.asyncio
-async def test_a_link_tells_of_its_loss() -> None:
+async def test_a_closed_connection_is_reported_as_status_zero() -> None:
     told: asyncio.Queue[int] = asyncio.Queue()
     server, address = await served()
     async with server:
@@ -175,7 +175,7 @@ def read_load() -> Traffic:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_closed_loop_over_zookeepers_protocol() -> None:
+async def test_a_closed_loop_counts_zookeeper_sync_and_read_as_one_operation() -> None:
     server, address = await zookeeper(lambda kind: 0)
     async with server:
         counted = await closed_loop.load(ZooKeeperWire, [address, address], 12, 4, read_load(), 0.2)
@@ -187,7 +187,7 @@ async def test_a_closed_loop_over_zookeepers_protocol() -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_error_is_a_failure_and_a_node_that_exists_is_none() -> None:
+async def test_zookeeper_errors_count_as_failures_except_node_exists() -> None:
     server, address = await zookeeper(lambda kind: {4: -101, 1: -110}[kind])
     load = Traffic((ZooKeeperDialect().get("k", "none"), ZooKeeperDialect().set("new", "v")), (0, 1, 1, 0, 1))
     async with server:
@@ -196,7 +196,7 @@ async def test_an_error_is_a_failure_and_a_node_that_exists_is_none() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_server_that_hangs_up_is_a_failure_and_no_hang() -> None:
+async def test_a_server_that_closes_the_connection_causes_failures_not_a_hang() -> None:
     class HangUp(ZooKeeper):
         has_answered = False
 
@@ -217,7 +217,7 @@ async def test_a_server_that_hangs_up_is_a_failure_and_no_hang() -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_the_window_slides_and_is_never_exceeded() -> None:
+async def test_a_closed_loop_keeps_its_request_window_full_and_never_exceeds_it() -> None:
     """The server answers one request only while it holds a whole window, so a generator of bursts would stand still."""
     held: list[int] = []
 

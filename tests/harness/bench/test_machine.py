@@ -22,7 +22,7 @@ from dkv_harness.results.recording import MANIFEST, RunFiles
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
+async def test_each_machine_baseline_measurement_is_written_to_the_manifest_immediately(tmp_path: Path) -> None:
     files = RunFiles(tmp_path, {"seed": 1})
     async with machine_speed.calibrating(files) as measure:
         for count in (1, 2):
@@ -35,7 +35,7 @@ async def test_each_measurement_is_kept_at_once(tmp_path: Path) -> None:
 # A machine that stood still, and what is done again because of it.
 
 
-def test_a_flush_that_takes_long_is_a_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_disk_flush_is_detected_as_a_machine_stall(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed = threading.Event()
     monkeypatch.setattr(stall_detector, "FLUSH_PERIOD_S", 0.001)
     monkeypatch.setattr("dkv.runtime.linux.sync_data", lambda _: flushed.wait(10.0))
@@ -84,7 +84,7 @@ def blocks(*ends: str | HarnessError) -> Callable[[], Awaitable[str]]:
 
 
 @pytest.mark.asyncio
-async def test_what_met_a_pause_is_done_again(
+async def test_a_measurement_is_repeated_if_the_machine_stalled_during_it(
     runner: Runner, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pausing(monkeypatch, 61.0, 30.0)
@@ -96,7 +96,9 @@ async def test_what_met_a_pause_is_done_again(
 
 
 @pytest.mark.asyncio
-async def test_an_error_is_the_machines_only_if_it_stood_still(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_error_is_retried_only_if_a_machine_stall_may_have_caused_it(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pausing(monkeypatch, 0.1, 61.0)
     with pytest.raises(HarnessError, match="no end"):
         await runner.retry_after_stalls("a block", blocks(HarnessError("no end")))
@@ -105,7 +107,9 @@ async def test_an_error_is_the_machines_only_if_it_stood_still(runner: Runner, m
 
 
 @pytest.mark.asyncio
-async def test_the_last_attempt_counts_whatever_it_met(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_last_attempt_counts_even_if_the_machine_stalled(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pausing(monkeypatch, *[9.0] * ATTEMPTS * 2)
     assert await runner.retry_after_stalls("a block", blocks(*["slow"] * (ATTEMPTS - 1), "last")) == "last"
     with pytest.raises(HarnessError, match="never"):
@@ -138,7 +142,7 @@ class Failing:
 
 
 @pytest.mark.asyncio
-async def test_a_start_that_met_a_pause_is_made_anew_beside_what_it_left(
+async def test_a_start_that_failed_in_a_stall_is_retried_in_a_new_directory_keeping_the_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = RunFiles(tmp_path, {})
@@ -152,7 +156,7 @@ async def test_a_start_that_met_a_pause_is_made_anew_beside_what_it_left(
 # What the kernel tells of a process, on this one.
 
 
-def test_a_busy_process_uses_its_time() -> None:
+def test_cpu_use_counts_a_busy_process_and_ignores_a_missing_one() -> None:
     pids = {"n1": os.getpid(), "n2": 2**22 + 1}
     before = process_usage.cpu_s(pids)
     until = time.process_time() + 0.1
@@ -164,7 +168,7 @@ def test_a_busy_process_uses_its_time() -> None:
     assert used.busiest == used.servers, "who is gone uses nothing"
 
 
-def test_memory_and_disk_are_there(tmp_path: Path) -> None:
+def test_memory_use_allocated_disk_space_and_written_bytes_can_be_measured(tmp_path: Path) -> None:
     assert process_usage.memory_bytes(os.getpid()) > 1 << 20
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "file").write_bytes(os.urandom(1 << 20))

@@ -9,14 +9,14 @@ from dkv_harness.results.measurements import Cell, Loop
 
 
 @pytest.mark.parametrize("make", matrix.MATRICES.values(), ids=matrix.MATRICES)
-def test_every_cell_is_there_once_and_dkv_can_do_it(make: object) -> None:
+def test_each_matrix_has_only_unique_workloads_that_dkv_supports(make: object) -> None:
     assert callable(make)
     cells = make()
     assert len(set(cells)) == len({matrix.name(cell) for cell in cells}) == len(cells)
     assert all(matrix.is_able("dkv", cell) for cell in cells)
 
 
-def test_the_full_matrix_has_all_that_was_asked_for() -> None:
+def test_the_full_matrix_covers_all_required_connection_counts_sizes_and_operations() -> None:
     cells = matrix.full()
     assert {cell.connections for cell in cells} == {1, 16, 64, 256, 1_024}
     assert {cell.value_bytes for cell in cells} == {16, 1_000, 1_024, 65_536}
@@ -45,19 +45,19 @@ def test_the_full_matrix_has_all_that_was_asked_for() -> None:
         (["*@follower 64c", "batch-*"], ["get-linearizable@follower 64c", "get-none@follower 64c", "batch-100@leader"]),
     ],
 )
-def test_narrowing(only: list[str], names: list[str]) -> None:
+def test_the_only_filter_selects_the_matching_workloads(only: list[str], names: list[str]) -> None:
     found = [matrix.name(cell) for cell in matrix.narrowed(matrix.quick(), only)]
     assert all(any(name.startswith(wanted) for name in found) for wanted in names)
     assert [name for name in found if "set@" in name] == [name for name in found if "set@" in name and "set" in only[0]]
 
 
-def test_narrowing_to_nothing_is_wrong_usage() -> None:
+def test_a_filter_that_matches_no_workload_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="matches none of"):
         matrix.narrowed(matrix.quick(), ["set 3c"])
     assert matrix.narrowed((), ["set"]) == ()
 
 
-def test_what_a_system_lacks_is_left_out() -> None:
+def test_workloads_that_a_system_does_not_support_are_left_out_for_it() -> None:
     for cell in (cell for cell in matrix.full() if matrix.kind(cell.operation) in ("scan", "txn")):
         able = {system: matrix.is_able(system, cell) for system in ("dkv", "etcd", "zookeeper", "dkv-0.1.0")}
         assert able == {"dkv": True, "etcd": True, "zookeeper": False, "dkv-0.1.0": False}

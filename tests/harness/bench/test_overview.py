@@ -14,7 +14,7 @@ from tests.harness.bench.fake_contenders import Scene
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
 
-async def test_each_system_gets_the_figures_of_the_loads_that_it_serves(tmp_path: Path) -> None:
+async def test_each_system_gets_overview_results_only_for_the_loads_that_it_supports(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     scene.contenders["etcd"].unable = {"get"}
     await overview.measure(scene.runner, ("dkv", "etcd"), 2)
@@ -31,7 +31,7 @@ async def test_each_system_gets_the_figures_of_the_loads_that_it_serves(tmp_path
     assert any("requests failed" in sentence for sentence in scene.progress.said)
 
 
-async def test_writers_begin_before_the_reader_and_the_servers_count_both(tmp_path: Path) -> None:
+async def test_background_writers_start_before_the_reader_and_the_servers_count_both(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     nodes = scene.contenders["dkv"]
     nodes.completed = {overview.WRITERS: 900}
@@ -41,7 +41,7 @@ async def test_writers_begin_before_the_reader_and_the_servers_count_both(tmp_pa
     assert (measured.counted.completed, measured.beside.completed, measured.served) == (200, 900, 1100)
 
 
-async def test_the_overview_gets_the_caveats_of_a_matrix(tmp_path: Path) -> None:
+async def test_an_overview_run_gets_the_same_caveats_as_a_matrix_run(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     await overview.measure(scene.runner, ("dkv",), 1)
     recorded = recording.read(scene.path)

@@ -44,7 +44,7 @@ def drawn(run: Recording) -> dict[str, Chart]:
 
 
 @pytest.mark.slow
-def test_all_that_the_data_allow(run: Recording, drawn: dict[str, Chart]) -> None:
+def test_a_full_run_gets_every_chart_each_with_a_unique_file_name(run: Recording, drawn: dict[str, Chart]) -> None:
     assert list(drawn) == [
         "ratios-etcd", "ratios-zookeeper", "throughput-set-leader", "latency-set-leader",
         "latency-linearizable-get-leader", "latency-set-leader-open-2000", "offered-set-leader",
@@ -54,7 +54,7 @@ def test_all_that_the_data_allow(run: Recording, drawn: dict[str, Chart]) -> Non
     assert len(drawn) == len(charts_of(run, Random(1))), "two charts would be one file"
 
 
-def test_little_data_make_few_charts() -> None:
+def test_a_run_with_too_little_data_gets_no_charts() -> None:
     one = Figure(system="dkv", name="memory-per-key", round=0, value=371.0, unit="B")
     assert charts_of(Recording("run", {}, (), (one,)), Random(1)) == ()
     samples = synthetic.samples(Random(1), 1, ("etcd",), [synthetic.set_cell(16)])
@@ -62,7 +62,7 @@ def test_little_data_make_few_charts() -> None:
 
 
 @pytest.mark.slow
-def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -> None:
+def test_chart_titles_and_findings_match_the_plotted_data(drawn: dict[str, Chart]) -> None:
     throughput = drawn["throughput-set-leader"]
     assert isinstance(throughput, Curves)
     assert throughput.title == "Set at the leader: throughput by requests in flight"
@@ -71,7 +71,7 @@ def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -
     assert drawn["failover-3-nodes"].finding.startswith("Median: dkv 0.0")
 
 
-def test_an_open_loop_is_drawn_against_what_it_offers(drawn: dict[str, Chart]) -> None:
+def test_open_loop_latency_is_plotted_against_the_offered_rate(drawn: dict[str, Chart]) -> None:
     offered = drawn["offered-set-leader"]
     assert isinstance(offered, Curves)
     assert [name for _, name in offered.ticks] == ["500", "2k"]
@@ -79,7 +79,7 @@ def test_an_open_loop_is_drawn_against_what_it_offers(drawn: dict[str, Chart]) -
     assert offered.finding.startswith("p99 at 2,000/s: dkv ")
 
 
-def test_growth_is_drawn_where_all_sizes_took_turns(drawn: dict[str, Chart]) -> None:
+def test_throughput_is_plotted_against_node_count_and_key_count(drawn: dict[str, Chart]) -> None:
     for stem, finding in (("rate-by-nodes", "From 3 to 7 nodes dkv"), ("rate-by-keys", "From 1k to 1M keys dkv")):
         chart = drawn[stem]
         assert isinstance(chart, Curves)
@@ -87,7 +87,7 @@ def test_growth_is_drawn_where_all_sizes_took_turns(drawn: dict[str, Chart]) -> 
         assert [len(line.points) for line in chart.lines] == [3, 3]
 
 
-def test_ratios_have_every_cell(drawn: dict[str, Chart]) -> None:
+def test_the_ratio_chart_has_a_row_for_each_workload(drawn: dict[str, Chart]) -> None:
     forest = drawn["ratios-etcd"]
     assert isinstance(forest, Forest)
     assert [row.label for row in forest.rows][:3] == [
@@ -98,7 +98,7 @@ def test_ratios_have_every_cell(drawn: dict[str, Chart]) -> None:
     assert forest.finding.startswith("dkv is ahead of etcd (JSON) in ")
 
 
-def test_times_have_a_row_for_each_system(drawn: dict[str, Chart]) -> None:
+def test_a_duration_chart_has_a_row_for_each_system(drawn: dict[str, Chart]) -> None:
     failover, start = drawn["failover-3-nodes"], drawn["first-write-5-nodes"]
     assert isinstance(failover, Strip)
     assert isinstance(start, Strip)
@@ -106,7 +106,7 @@ def test_times_have_a_row_for_each_system(drawn: dict[str, Chart]) -> None:
     assert {values.count for _, values in failover.rows} == {20}
 
 
-def test_a_tail_is_drawn_from_histograms_where_there_are_any(drawn: dict[str, Chart]) -> None:
+def test_tail_latency_curves_are_drawn_only_for_systems_with_histograms(drawn: dict[str, Chart]) -> None:
     latency = drawn["latency-set-leader"]
     assert isinstance(latency, Curves)
     curves = {line.system: line.curve for line in latency.lines}
@@ -120,7 +120,7 @@ def test_a_tail_is_drawn_from_histograms_where_there_are_any(drawn: dict[str, Ch
 
 
 @pytest.mark.slow
-def test_images_are_whole_small_and_say_what_they_show(drawn: dict[str, Chart]) -> None:
+def test_svg_charts_are_well_formed_small_and_labelled(drawn: dict[str, Chart]) -> None:
     for chart in drawn.values():
         image = plots.svg(chart)
         texts = [element.text for element in ElementTree.fromstring(image).iter("{http://www.w3.org/2000/svg}text")]
@@ -141,7 +141,7 @@ def test_the_same_chart_gives_the_same_bytes(drawn: dict[str, Chart]) -> None:
 
 
 @pytest.mark.slow
-def test_what_never_came_is_left_out_and_not_drawn_at_infinity() -> None:
+def test_infinite_values_are_left_out_of_charts() -> None:
     cells = [synthetic.set_cell(connections) for connections in (64, 256)]
     samples = synthetic.samples(Random(1), 5, ("dkv", "etcd"), cells)
     dead = [
@@ -167,20 +167,20 @@ def contrast(one: str, other: str) -> float:
 
 
 @pytest.mark.parametrize("style", [*wording.SYSTEMS.values(), *wording.OTHER_STYLES], ids=lambda style: style.label)
-def test_colours_stand_out_on_both_pages(style: wording.Style) -> None:
+def test_system_colours_have_enough_contrast_in_light_and_dark_mode(style: wording.Style) -> None:
     """WCAG 2.2, 1.4.11: 3 to 1 for whatever is not text."""
     assert contrast(style.light, plots.PAPER) >= 3
     assert contrast(style.dark, plots.DARK[plots.PAPER]) >= 3
 
 
-def test_text_is_legible_on_both_pages() -> None:
+def test_chart_text_has_enough_contrast_in_light_and_dark_mode() -> None:
     """WCAG 2.2, 1.4.3: 4.5 to 1."""
     for ink in (plots.INK, plots.MUTED):
         assert contrast(ink, plots.PAPER) >= 4.5
         assert contrast(plots.DARK[ink], plots.DARK[plots.PAPER]) >= 4.5
 
 
-def test_no_two_systems_look_alike() -> None:
+def test_each_system_has_its_own_colour_and_marker() -> None:
     styles = [*wording.SYSTEMS.values(), *wording.OTHER_STYLES]
     for kind in ("light", "dark", "marker"):
         assert len({getattr(style, kind) for style in styles}) == len(styles), kind

@@ -53,7 +53,7 @@ async def test_samples_of_all_rounds_are_kept_and_warm_ups_are_not(scene: Scene)
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(scene: Scene) -> None:
+async def test_other_systems_are_paused_while_one_is_measured_and_all_stop_at_the_end(scene: Scene) -> None:
     await scene.run(SET, GET)
     awake: set[str] = set()
     for system, what, *_ in scene.calls:
@@ -65,7 +65,7 @@ async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(sc
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> None:
+async def test_the_machine_baseline_is_measured_before_each_workload(scene: Scene) -> None:
     await scene.run(SET, GET, rounds=2)
     loads = [system for system, what, *_ in scene.calls if what == "load"]
     assert [place for place, system in enumerate(loads) if system == "machine"] == [0, 9], (
@@ -75,7 +75,7 @@ async def test_the_machine_itself_is_measured_before_each_cell(scene: Scene) -> 
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
+async def test_keys_are_reloaded_only_when_the_value_size_changes(scene: Scene) -> None:
     large = Cell(operation="set", target="leader", connections=2, value_bytes=1_024)
     await scene.run(SET, GET, large)
     fills = [size for system, what, *rest in scene.calls if (system, what) == ("dkv", "fill") for size in rest]
@@ -84,7 +84,7 @@ async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene) -> None:
+async def test_a_measurement_during_which_the_leader_changed_is_repeated(scene: Scene) -> None:
     scene.contenders["dkv"].moves = {3}
     found = await scene.run(SET)
     assert len(found.samples) == 4
@@ -94,7 +94,7 @@ async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene)
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_leadership_that_never_rests_costs_that_block_alone(scene: Scene) -> None:
+async def test_repeated_leader_changes_drop_only_the_affected_measurement(scene: Scene) -> None:
     scene.contenders["dkv"].moves = set(range(3, 8))
     found = await scene.run(SET)
     assert sorted((sample.system, sample.round) for sample in found.samples) == [("dkv", 2), ("etcd", 1), ("etcd", 2)]
@@ -103,7 +103,7 @@ async def test_a_leadership_that_never_rests_costs_that_block_alone(scene: Scene
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_block_that_the_servers_counted_otherwise_is_done_again(scene: Scene) -> None:
+async def test_a_measurement_is_repeated_if_the_servers_count_differs_from_the_generators(scene: Scene) -> None:
     scene.contenders["dkv"].miscounted = {3}
     found = await scene.run(SET)
     assert [sample.served for sample in found.samples] == [200] * 4
@@ -139,7 +139,7 @@ async def test_etcd_is_measured_once_where_its_protocol_does_not_matter(scene: S
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_what_makes_no_sense_for_one_is_left_out_for_it_once(scene: Scene) -> None:
+async def test_a_workload_that_a_system_cannot_serve_is_skipped_for_it_and_noted_once(scene: Scene) -> None:
     scene.contenders["etcd"].unable = {"get"}
     found = await scene.run(GET, SET)
     assert {(sample.system, sample.cell) for sample in found.samples} == {("dkv", GET), ("dkv", SET), ("etcd", SET)}
@@ -149,7 +149,7 @@ async def test_what_makes_no_sense_for_one_is_left_out_for_it_once(scene: Scene)
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_node_that_broke_is_told_and_does_not_cost_the_next_stage(scene: Scene) -> None:
+async def test_a_crashed_node_is_reported_and_the_next_stage_still_runs(scene: Scene) -> None:
     scene.contenders["etcd"].broken = ["n2 ended by signal 11 by itself"]
     larger = Cell(operation="set", target="leader", connections=2, nodes=5)
     await scene.run(SET, larger)
@@ -160,14 +160,14 @@ async def test_a_node_that_broke_is_told_and_does_not_cost_the_next_stage(scene:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_time_that_is_left_grows_less(scene: Scene) -> None:
+async def test_the_estimated_remaining_time_decreases_during_a_run(scene: Scene) -> None:
     await scene.run(SET, GET)
     left = [left_s for _, left_s in scene.progress.begun]
     assert left == sorted(left, reverse=True)
     assert left[-1] > 0
 
 
-def test_two_runs_are_never_mixed(scene: Scene) -> None:
+def test_a_new_run_refuses_a_directory_that_already_holds_a_run(scene: Scene) -> None:
     with pytest.raises(Refused, match="holds a run already"):
         RunFiles(scene.path, {})
 
@@ -178,7 +178,7 @@ def figure(number: int, **changes: Any) -> Figure:
 
 @pytest.mark.asyncio
 @pytest.mark.slow
-async def test_a_run_is_measured_in_parts_and_each_thing_knows_its_own(scene: Scene) -> None:
+async def test_a_continued_run_records_which_part_each_result_belongs_to(scene: Scene) -> None:
     await scene.run(SET)
     scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
@@ -196,7 +196,7 @@ async def test_a_run_is_measured_in_parts_and_each_thing_knows_its_own(scene: Sc
 
 
 @pytest.mark.parametrize("differs", [{"git": "other"}, {"host": {"processors": 64}}], ids=["commit", "machine"])
-def test_parts_of_a_run_are_of_one_machine_and_one_commit(scene: Scene, differs: dict[str, Any]) -> None:
+def test_continuing_a_run_on_another_machine_or_commit_is_refused(scene: Scene, differs: dict[str, Any]) -> None:
     scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
     before = (scene.path / recording.MANIFEST).read_bytes()
@@ -205,7 +205,7 @@ def test_parts_of_a_run_are_of_one_machine_and_one_commit(scene: Scene, differs:
     assert (scene.path / recording.MANIFEST).read_bytes() == before
 
 
-def test_a_line_that_was_cut_off_does_not_spoil_the_next(scene: Scene) -> None:
+def test_a_truncated_last_line_does_not_corrupt_the_next_appended_result(scene: Scene) -> None:
     scene.runner.files.figure(figure(1))
     with (scene.path / recording.FIGURES).open("ab") as lines:
         lines.write(b'{"system": "dk')
@@ -213,7 +213,7 @@ def test_a_line_that_was_cut_off_does_not_spoil_the_next(scene: Scene) -> None:
     assert [one.round for one in recording.read(scene.path).figures] == [1, 2]
 
 
-def test_a_run_that_ended_before_its_first_measurement_goes_on(tmp_path: Path) -> None:
+def test_a_run_that_ended_before_its_first_measurement_can_be_continued(tmp_path: Path) -> None:
     RunFiles(tmp_path, {"git": None, "remarks": ["no luck"]})
     nothing = recording.read(tmp_path)
     assert (nothing.samples, nothing.figures) == ((), ())
@@ -221,13 +221,13 @@ def test_a_run_that_ended_before_its_first_measurement_goes_on(tmp_path: Path) -
     assert [one.part for one in recording.read(tmp_path).figures] == [2]
 
 
-def test_a_manifest_may_be_edited_on_windows(tmp_path: Path) -> None:
+def test_a_manifest_with_a_byte_order_mark_and_crlf_is_read(tmp_path: Path) -> None:
     RunFiles(tmp_path, {"git": None})
     (tmp_path / recording.MANIFEST).write_bytes('{"title": "Größe"}\r\n'.encode("utf-8-sig"))
     assert recording.read(tmp_path).manifest == {"title": "Größe"}
 
 
-def test_a_disk_that_is_full_is_told_and_what_was_there_stays(tmp_path: Path) -> None:
+def test_a_full_disk_is_reported_and_the_existing_manifest_is_kept(tmp_path: Path) -> None:
     files = RunFiles(tmp_path / "run", {"git": None})
     before = (files.path / recording.MANIFEST).read_bytes()
     (files.path / recording.FIGURES).unlink()
@@ -241,13 +241,13 @@ def test_a_disk_that_is_full_is_told_and_what_was_there_stays(tmp_path: Path) ->
         RunFiles(files.path / recording.SAMPLES / "run", {"git": None})
 
 
-def test_somebody_else_is_first_each_time() -> None:
+def test_in_turn_rotates_which_system_goes_first() -> None:
     assert [in_turn("abc", number)[0] for number in range(4)] == ["a", "b", "c", "a"]
     assert in_turn((), 3) == []
 
 
 @pytest.mark.asyncio
-async def test_a_group_of_figures_that_fails_does_not_cost_the_next(scene: Scene) -> None:
+async def test_a_failing_measurement_group_does_not_stop_the_next_group(scene: Scene) -> None:
     async def fail(*_: object) -> None:
         raise HarnessError("no luck")
 
@@ -261,7 +261,7 @@ async def test_a_group_of_figures_that_fails_does_not_cost_the_next(scene: Scene
     assert len(recording.read(scene.path).figures) == 3
 
 
-def test_a_screen_has_a_column_for_each_system_and_nothing_where_nothing_is_yet() -> None:
+def test_the_progress_table_has_a_column_per_system_and_blanks_for_missing_results() -> None:
     samples = synthetic.samples(random.Random(1), 3, ("etcd", "dkv"), [SET])[:5]
     restart = Figure(system="etcd", name="restart", round=1, value=2.5, unit="s", keys=1_000)
     systems, rows = medians(samples, [restart])
@@ -271,7 +271,7 @@ def test_a_screen_has_a_column_for_each_system_and_nothing_where_nothing_is_yet(
     assert rows[1][1:] == ("", "2.5 s")
 
 
-def test_groups_of_figures_are_chosen_by_name() -> None:
+def test_the_figures_option_selects_measurement_groups_by_name() -> None:
     assert commands.chosen_figures("none") == ()
     assert commands.chosen_figures("all") == tuple(commands.GROUPS)
     assert commands.chosen_figures("costs, failover,costs") == ("costs", "failover")
@@ -279,13 +279,13 @@ def test_groups_of_figures_are_chosen_by_name() -> None:
         commands.chosen_figures("speed")
 
 
-def test_fakes_are_what_runs_need() -> None:
+def test_the_fake_system_and_the_real_one_both_have_the_methods_that_a_run_uses() -> None:
     used = {"start", "pause_all", "resume_all", "wait_settled", "fill", "load", "targets", "pids"}
     assert all(callable(getattr(Contender, name)) and callable(getattr(Fake, name)) for name in used)
 
 
 @pytest.mark.asyncio
-async def test_who_has_had_enough_leaves_no_process_and_no_data_and_nothing_goes_on(scene: Scene) -> None:
+async def test_cancelling_a_run_stops_all_systems_and_keeps_only_a_broken_systems_data(scene: Scene) -> None:
     loading = asyncio.Event()
 
     async def load(*_: object) -> LoadResult:
@@ -316,7 +316,9 @@ SYSTEMS = ("dkv", "etcd", "zookeeper", "pysyncobj")
 
 @given(st.integers(1, 9), st.lists(st.sampled_from(SYSTEMS), unique=True, min_size=1))
 @pytest.mark.slow
-def test_each_cell_has_a_warm_up_and_every_round_of_every_system_that_can(rounds: int, systems: list[str]) -> None:
+def test_each_workload_has_a_warm_up_and_all_rounds_for_every_system_that_supports_it(
+    rounds: int, systems: list[str]
+) -> None:
     stages = run.stages(matrix.full(), systems, rounds, matrix.is_able)
     found = [(block.cell, block.system, block.round) for stage in stages for block in stage.blocks]
     wanted = {
@@ -331,7 +333,7 @@ def test_each_cell_has_a_warm_up_and_every_round_of_every_system_that_can(rounds
 
 
 @given(st.integers(1, 9))
-def test_systems_take_turns_and_another_one_is_first_each_round(rounds: int) -> None:
+def test_the_order_of_systems_rotates_in_each_round(rounds: int) -> None:
     cell = Cell(operation="set", target="leader", connections=64)
     (stage,) = run.stages([cell], SYSTEMS, rounds, matrix.is_able)
     by_round = [[block.system for block in stage.blocks if block.round == number] for number in range(rounds + 1)]
@@ -340,7 +342,7 @@ def test_systems_take_turns_and_another_one_is_first_each_round(rounds: int) -> 
     assert [block.round for block in stage.blocks] == sorted(block.round for block in stage.blocks)
 
 
-def test_cells_of_one_cluster_share_a_stage_and_who_has_nothing_to_do_is_not_started() -> None:
+def test_workloads_of_one_cluster_size_share_a_stage_that_starts_only_the_needed_systems() -> None:
     cells = [
         Cell(operation="set", target="leader", connections=1),
         Cell(operation="get", target="leader", connections=1, level="linearizable", nodes=5),
@@ -375,12 +377,12 @@ def test_a_jvm_is_warmed_up_longer_and_with_many_calls(
     assert (cell.connections, seconds) == wanted
 
 
-def test_the_quick_matrix_beside_etcd_takes_about_twenty_minutes_as_it_comes() -> None:
+def test_the_default_quick_matrix_against_etcd_is_estimated_at_about_twenty_minutes() -> None:
     stages = run.stages(matrix.quick(), ("dkv", "etcd-grpc", "etcd"), 5, matrix.is_able)
     assert 900.0 < run.estimate_s(stages, 4.0) <= 1_320.0
 
 
-def test_rounds_that_are_there_are_not_taken_again_and_nobody_takes_his_turn_later() -> None:
+def test_a_continued_run_skips_completed_rounds_and_repeats_the_warm_up() -> None:
     cells = matrix.quick()[:2]
     stages = run.stages(cells, SYSTEMS, 3, matrix.is_able)
     first, second = ({(system, cell, number) for system in SYSTEMS for number in (1, 2, 3)} for cell in cells)
@@ -392,7 +394,7 @@ def test_rounds_that_are_there_are_not_taken_again_and_nobody_takes_his_turn_lat
     assert run.remaining(stages, ()) == stages
 
 
-def test_a_round_that_somebody_lacks_is_taken_anew_by_all() -> None:
+def test_a_round_that_one_system_lacks_is_measured_again_for_all_systems() -> None:
     cell = matrix.quick()[0]
     stages = run.stages([cell], SYSTEMS[:2], 3, matrix.is_able)
     interrupted = {("dkv", cell, 1), ("etcd", cell, 1), ("etcd", cell, 2)}

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.harness.bench.fake_contenders import Scene
 
 
-def test_shares_of_the_slowest_for_all_and_more_for_the_faster() -> None:
+def test_offered_rates_are_fractions_of_the_slowest_system_plus_higher_ones_for_the_faster() -> None:
     assert rates({"dkv": 8_800.0, "etcd": 3_170.0}) == {
         "dkv": [790, 1_600, 2_400, 4_400, 6_600],
         "etcd": [790, 1_600, 2_400],
@@ -25,7 +25,7 @@ def test_shares_of_the_slowest_for_all_and_more_for_the_faster() -> None:
 
 @pytest.mark.slow
 @given(st.dictionaries(st.text(), st.floats(0.1, 1e6), min_size=1))
-def test_everybody_is_offered_what_the_slowest_can_serve_and_nobody_all_that_it_can(closed: dict[str, float]) -> None:
+def test_all_systems_share_some_offered_rates_and_none_is_offered_its_full_capacity(closed: dict[str, float]) -> None:
     found = rates(closed)
     common = set.intersection(*map(set, found.values()))
     assert len(common) >= (1 if min(closed.values()) < 10 else len(SHARES))
@@ -36,7 +36,7 @@ def test_everybody_is_offered_what_the_slowest_can_serve_and_nobody_all_that_it_
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
+async def test_every_cluster_size_is_measured_in_each_round(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     scene.contenders["dkv"].moves = {2}
     await scaling.by_nodes(scene.runner, ("dkv",), 2)
@@ -50,7 +50,7 @@ async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_an_open_loop_offers_shares_of_what_the_closed_one_did(tmp_path: Path) -> None:
+async def test_open_loop_rates_are_fractions_of_the_closed_loop_throughput(tmp_path: Path) -> None:
     scene = Scene(tmp_path)
     scene.contenders["etcd"].late = "late"
     await scaling.offered_rates(scene.runner, ("dkv", "etcd"), 2)

@@ -50,11 +50,11 @@ def table(*groups: str, epoch: int = 1) -> dict[str, Any]:
     return {"groups": rows, "epochs": [1, epoch]}
 
 
-def test_a_node_that_has_nothing_counts_as_uneven() -> None:
+def test_a_node_without_replicas_or_leaderships_counts_towards_unevenness() -> None:
     assert sharded_nodes.unevenness(table("abc", "ab", "ab"), "abc") == {"slots": 2, "replicas": 2, "leaderships": 3}
 
 
-def test_needless_moves_are_told_from_a_newcomers_share() -> None:
+def test_moves_to_a_new_node_are_counted_separately_from_unnecessary_moves() -> None:
     before = table("abc", "ab", "bc")
     assert sharded_nodes.moves(before, table("abcd", "da", "bc"), "d") == {"replicas": 1, "leaderships": 1, "others": 0}
     assert sharded_nodes.moves(before, table("abcd", "da", "ac", epoch=2), "d")["others"] == 3

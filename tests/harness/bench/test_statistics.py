@@ -22,7 +22,7 @@ VALUES = st.lists(st.floats(0.001, 1e6), min_size=2, max_size=30)
 
 
 @given(VALUES)
-def test_a_spread_has_its_ends_and_what_lies_between(values: list[float]) -> None:
+def test_a_spread_has_the_minimum_maximum_count_and_ordered_quartiles(values: list[float]) -> None:
     found = spread(values)
     assert found.low <= found.percentile(0.25) <= found.median <= found.percentile(0.75) <= found.high
     assert (found.low, found.high, found.count) == (min(values), max(values), len(values))
@@ -38,24 +38,26 @@ def test_a_spread_has_its_ends_and_what_lies_between(values: list[float]) -> Non
         ([math.inf] * 2, 0.0),
     ],
 )
-def test_relative_width(values: list[float], relative: float) -> None:
+def test_a_spreads_relative_width_is_its_range_as_a_fraction_of_the_median(
+    values: list[float], relative: float
+) -> None:
     assert spread(values).relative == pytest.approx(relative)
 
 
-def test_what_never_came_is_not_averaged_away() -> None:
+def test_infinite_values_count_towards_the_median() -> None:
     assert spread([1.0, 2.0, math.inf]).median == 2.0
     assert spread([1.0, 2.0, 3.0, math.inf]).median == 2.5
     assert spread([1.0, math.inf]).median == math.inf
 
 
-def test_nothing_and_no_number_have_no_distribution() -> None:
+def test_spread_rejects_an_empty_list_and_nan() -> None:
     with pytest.raises(AssertionError, match="nothing"):
         spread([])
     with pytest.raises(AssertionError, match="not a number"):
         spread([1.0, math.nan])
 
 
-def test_pairs_are_of_the_same_round_only() -> None:
+def test_samples_are_paired_only_within_the_same_round() -> None:
     cell = synthetic.set_cell()
     ours = [synthetic.sample(Random(1), "dkv", cell, number, completed=1_000 * (number + 1)) for number in (0, 1, 2)]
     theirs = [synthetic.sample(Random(1), "etcd", cell, number, completed=500) for number in (3, 2, 0)]
@@ -66,7 +68,7 @@ def test_pairs_are_of_the_same_round_only() -> None:
     assert statistics.ratios(()) is None
 
 
-def test_a_round_in_which_nothing_was_answered_counts_against_who_did_not() -> None:
+def test_a_round_without_any_answer_gives_that_system_the_worst_possible_ratio() -> None:
     cell = synthetic.set_cell()
     ours = [synthetic.sample(Random(1), "dkv", cell, number, completed=done) for number, done in enumerate((0, 0, 500))]
     theirs = [
@@ -77,7 +79,7 @@ def test_a_round_in_which_nothing_was_answered_counts_against_who_did_not() -> N
     assert [statistics.ratio(*pair) for pair in slow] == [math.inf, 0.0]
 
 
-def test_samples_by_cell_and_system_are_in_order_of_rounds() -> None:
+def test_by_cell_groups_samples_by_workload_and_system_in_round_order() -> None:
     cells = [synthetic.set_cell(), synthetic.set_cell(256)]
     samples = synthetic.samples(Random(1), 3, ("dkv", "etcd"), cells)
     found = statistics.by_cell(reversed(samples))
@@ -85,13 +87,13 @@ def test_samples_by_cell_and_system_are_in_order_of_rounds() -> None:
     assert [sample.round for sample in found[cells[0]]["etcd"]] == [0, 1, 2]
 
 
-def test_figures_of_other_sizes_are_other_things() -> None:
+def test_results_with_different_key_counts_are_grouped_separately() -> None:
     one = Figure(system="dkv", name="restart", round=0, value=1.0, unit="s", keys=1)
     two = msgspec.structs.replace(one, keys=2)
     assert [list(systems) for systems in statistics.by_figure([one, two, one]).values()] == [["dkv"], ["dkv"]]
 
 
-def test_processor_time_of_an_operation() -> None:
+def test_cpu_us_is_the_server_cpu_time_per_operation() -> None:
     cell = synthetic.set_cell()
     sample = synthetic.sample(Random(1), "dkv", cell, 0, completed=1_000_000, duration_s=10.0, server_cores=1.5)
     assert statistics.cpu_us(sample) == pytest.approx(15.0)
@@ -106,12 +108,14 @@ FEW = 100
 
 
 @given(SERIES, st.integers(0, 9))
-def test_of_a_median_lies_within_the_values_and_around_it(values: list[float], seed: int) -> None:
+def test_the_confidence_interval_of_a_median_lies_within_the_range_of_the_values(
+    values: list[float], seed: int
+) -> None:
     found = statistics.of_median(values, Random(seed), FEW)
     assert min(values) <= found.low <= found.high <= max(values)
 
 
-def test_five_rounds_give_least_to_greatest_and_claim_no_more() -> None:
+def test_few_rounds_give_an_interval_from_minimum_to_maximum_with_lower_confidence() -> None:
     found = statistics.of_median([1.0, 2.0, 3.0, 4.0, 5.0], Random(1))
     assert found == Interval(1.0, 5.0, 0.9375)
     assert statistics.of_median([1.0, 2.0, 3.0], Random(1)).level == 0.75
@@ -119,12 +123,12 @@ def test_five_rounds_give_least_to_greatest_and_claim_no_more() -> None:
     assert statistics.of_median([float(value) for value in range(20)], Random(1)).level == 0.95
 
 
-def test_the_same_dice_give_the_same_interval() -> None:
+def test_the_same_seed_gives_the_same_confidence_interval() -> None:
     a, b = [3.0, 4.0, 5.5, 6.0], [1.0, 1.5, 1.2, 1.3]
     assert statistics.of_ratio_of_medians(a, b, Random(3)) == statistics.of_ratio_of_medians(a, b, Random(3))
 
 
-def test_beside_nothing_a_ratio_is_infinite() -> None:
+def test_the_ratio_to_a_median_of_zero_is_infinite() -> None:
     assert statistics.of_ratio_of_medians([1.0] * 5, [0.0] * 5, Random(1)) == Interval(math.inf, math.inf, 0.9375)
 
 
@@ -139,12 +143,14 @@ def test_beside_nothing_a_ratio_is_infinite() -> None:
         (Interval(0.5, 0.5, 0.0), False, False),
     ],
 )
-def test_sides_of_one_are_not_told_of_one_or_two_rounds(interval: Interval, above: bool, below: bool) -> None:
+def test_an_interval_from_one_or_two_rounds_never_counts_as_above_or_below_one(
+    interval: Interval, above: bool, below: bool
+) -> None:
     assert (interval.is_above_one, interval.is_below_one) == (above, below)
 
 
 @pytest.mark.slow
-def test_covers_the_true_ratio_as_often_as_it_says() -> None:
+def test_the_ratio_interval_covers_the_true_ratio_at_its_stated_confidence() -> None:
     """400 experiments of 15 rounds; the true ratio of medians is 2. Seeded: this is arithmetic, not luck."""
     rng, covered = Random(11), 0
     for _ in range(400):
@@ -154,7 +160,7 @@ def test_covers_the_true_ratio_as_often_as_it_says() -> None:
     assert 0.92 <= covered / 400 <= 0.99
 
 
-def test_pairs_see_through_noise_that_is_common() -> None:
+def test_paired_ratios_detect_a_difference_despite_noise_common_to_both_systems() -> None:
     """Rounds in which the whole machine is three times as slow: apart nothing can be said, pair by pair all."""
     rng = Random(2)
     luck = [rng.choice((1.0, 3.0)) for _ in range(9)]
@@ -173,7 +179,7 @@ COUNTS = st.dictionaries(st.integers(1, 5_000), st.integers(1, 50), min_size=1, 
 
 
 @given(COUNTS)
-def test_a_histogram_has_what_was_counted_and_is_read_back(counts: dict[int, int]) -> None:
+def test_an_encoded_histogram_preserves_the_count_maximum_and_p99(counts: dict[int, int]) -> None:
     kept = HdrHistogram.decode(statistics.histogram(counts).encode())
     everything = sorted(Counter(counts).elements())
     assert kept.get_total_count() == len(everything)
@@ -183,5 +189,5 @@ def test_a_histogram_has_what_was_counted_and_is_read_back(counts: dict[int, int
     assert sum(value < 0.998 * p99_us for value in everything) <= len(everything) * 0.99 + 0.5
 
 
-def test_nothing_took_no_time() -> None:
+def test_the_p99_of_an_empty_histogram_is_zero() -> None:
     assert statistics.p99_ms({}) == 0.0

@@ -49,7 +49,7 @@ def page(run: Path) -> str:
 
 
 @pytest.mark.slow
-def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
+def test_the_summary_page_has_its_headings_in_the_expected_order(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
         "# Side by side: dkv, etcd (JSON)", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
@@ -59,7 +59,7 @@ def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
 
 
 @pytest.mark.slow
-def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
+def test_the_summarys_only_block_quote_is_the_abstract_from_its_json(run: Path) -> None:
     (quote,) = (line for line in page(run).splitlines() if line.startswith("> "))
     found = json.loads((run / summary.JSON).read_bytes())
     assert quote == f"> {found['abstract']}"
@@ -68,12 +68,12 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
 
 
 @pytest.mark.slow
-def test_every_plot_is_there(run: Path) -> None:
+def test_the_summary_page_links_exactly_the_generated_plots(run: Path) -> None:
     shown = re.findall(r"!\[[^]]+\]\(([^)]+)\)", page(run))
     assert sorted(shown) == sorted(f"plots/{path.name}" for path in (run / "plots").iterdir())
 
 
-def test_no_median_goes_without_its_spread(run: Path) -> None:
+def test_every_median_in_a_summary_table_is_shown_with_its_range(run: Path) -> None:
     table = page(run).split("### Set at the leader\n\n")[1].split("\n\n")[0].splitlines()
     rows = [line.strip("| ").split(" | ") for line in table[2:]]
     assert [row[:2] for row in rows] == [
@@ -100,7 +100,7 @@ def test_open_loops_are_compared_by_their_latency() -> None:
     assert table.splitlines()[-1].count(" 0.500 [0.500, 0.500] ") == 1
 
 
-def test_the_set_up_is_the_manifests(run: Path) -> None:
+def test_the_set_up_section_shows_the_contents_of_the_manifest(run: Path) -> None:
     setup = page(run).split("## Set-up")[1]
     assert "- host: system Linux-6.18, processors 2, memory 24 GiB, load average before 0.310\n" in setup
     assert "- missing: rqlite is not installed\n" in setup
@@ -111,7 +111,7 @@ def test_the_set_up_is_the_manifests(run: Path) -> None:
 
 
 @pytest.mark.slow
-def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> None:
+def test_the_summary_mentions_parts_only_if_the_run_has_several(run: Path, tmp_path: Path) -> None:
     assert "| part |" not in page(run)
     later = {"began": "2026-11-23T13:00:00+00:00", "command": "dkv-harness bench --into run", "ended": "interrupted"}
     figures = [msgspec.structs.replace(one, part=2) for one in synthetic.figures(Random(1), SYSTEMS)]
@@ -128,7 +128,7 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
     assert failover.endswith("| 2 |")
 
 
-def test_for_programs_with_quartiles(run: Path) -> None:
+def test_the_json_summary_has_quartiles_for_each_workload_and_system(run: Path) -> None:
     found = json.loads((run / summary.JSON).read_bytes())
     assert len(found["cells"]) == len(CELLS) * len(SYSTEMS)
     rate = found["cells"][0]["rate_per_s"]
@@ -137,7 +137,7 @@ def test_for_programs_with_quartiles(run: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_run_gives_the_same_bytes(run: Path, tmp_path: Path) -> None:
+def test_the_same_run_gives_byte_identical_summary_files(run: Path, tmp_path: Path) -> None:
     other = make(tmp_path / "run")
     (other / "plots").mkdir()
     (other / "plots" / "stale.svg").write_text("of an earlier look")
@@ -147,7 +147,9 @@ def test_the_same_run_gives_the_same_bytes(run: Path, tmp_path: Path) -> None:
     assert [name for name in files if (run / name).read_bytes() != (other / name).read_bytes()] == []
 
 
-def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_matplotlib_the_summary_is_written_without_plots(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def absent(chart: object) -> str:
         raise ImportError("No module named 'matplotlib'")
 
@@ -160,13 +162,13 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
 
 
 @pytest.mark.slow
-def test_figures_alone_are_a_run(tmp_path: Path) -> None:
+def test_a_run_with_only_individual_measurements_gets_a_summary(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
     assert re.search(r"in turn: 12 measurements\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))
     assert "## Operations" not in page(tmp_path / "run")
 
 
-def test_a_line_that_was_not_written_to_its_end_is_left_out(tmp_path: Path) -> None:
+def test_a_truncated_last_line_of_the_samples_file_is_ignored(tmp_path: Path) -> None:
     directory = make(tmp_path / "run", rounds=1)
     path = directory / recording.SAMPLES
     whole = recording.read(directory).samples
@@ -174,7 +176,7 @@ def test_a_line_that_was_not_written_to_its_end_is_left_out(tmp_path: Path) -> N
     assert recording.read(directory).samples == whole[:-1]
 
 
-def test_what_is_no_run_is_refused(tmp_path: Path) -> None:
+def test_a_directory_without_a_readable_run_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="is not a benchmark directory"):
         summary.write(tmp_path)
     (tmp_path / recording.SAMPLES).write_text('{"system": 1}\n')
@@ -183,7 +185,7 @@ def test_what_is_no_run_is_refused(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [recording.SAMPLES]
 
 
-def test_a_round_that_is_there_twice_is_refused(tmp_path: Path) -> None:
+def test_a_run_that_contains_the_same_round_twice_is_refused(tmp_path: Path) -> None:
     sample = synthetic.sample(Random(1), "dkv", synthetic.set_cell(), 3)
     with pytest.raises(Refused, match=r"round 3 of dkv twice .* two runs written into one"):
         summary.write(synthetic.write(tmp_path / "run", [sample, sample]))
@@ -196,7 +198,7 @@ def test_a_round_that_is_there_twice_is_refused(tmp_path: Path) -> None:
         (0.0588, "0.0588"), (0.00001, "0.0000"), (0.0, "0"), (-3.456, "-3.46"), (float("inf"), "∞"),
     ],
 )  # fmt: skip
-def test_numbers(value: float, text: str) -> None:
+def test_numbers_are_formatted_for_the_summary_as_expected(value: float, text: str) -> None:
     assert wording.number(value) == text
 
 
@@ -213,11 +215,11 @@ def test_numbers(value: float, text: str) -> None:
         ({"loop": Loop.OPEN, "offered_per_s": 500}, "set at the leader, 64 connections, 500/s offered"),
     ],
 )  # fmt: skip
-def test_cells_in_words(changes: dict[str, Any], text: str) -> None:
+def test_a_workloads_settings_are_described_in_words(changes: dict[str, Any], text: str) -> None:
     assert wording.place(synthetic.set_cell(**changes)) == text
 
 
-def test_words_of_spreads_and_ratios() -> None:
+def test_spreads_and_ratios_are_formatted_with_their_range_or_interval() -> None:
     values = spread([1.0, 2.0, 4.0])
     assert wording.spread(values) == "2.00 (1.00–4.00)"
     assert wording.spread(values, "/s") == "2.00/s (1.00–4.00)"
@@ -225,11 +227,11 @@ def test_words_of_spreads_and_ratios() -> None:
     assert wording.ratio(2.0, Interval(2.0, 2.0, 0.5)) == "2.00", "of two rounds there is no interval"
 
 
-def test_a_bar_in_a_cell_does_not_end_it() -> None:
+def test_a_vertical_bar_in_a_markdown_table_cell_is_escaped() -> None:
     assert markdown_table(("a", " b"), [("x|y", "1")]) == "| a | b |\n| --- | ---: |\n| x\\|y | 1 |\n"
 
 
-def test_beside_another_build_the_ratio_is_the_answer() -> None:
+def test_the_abstract_of_a_run_against_another_build_states_the_throughput_ratio() -> None:
     cells = [synthetic.set_cell(connections) for connections in (64, 256)]
     done = {("dkv", 64): 1_000, ("dkv-0.1.0", 64): 500, ("dkv", 256): 900, ("dkv-0.1.0", 256): 1_000}
     samples = tuple(
@@ -246,7 +248,7 @@ def test_beside_another_build_the_ratio_is_the_answer() -> None:
 
 
 @pytest.mark.parametrize(("part", "is_paired"), [(1, True), (2, False)])
-def test_the_machines_drift_is_not_in_the_ratio_of_figures_that_were_taken_in_turn(part: int, is_paired: bool) -> None:
+def test_results_measured_in_the_same_part_are_paired_to_cancel_machine_drift(part: int, is_paired: bool) -> None:
     figures = []
     for number in range(1, 6):
         figures.append(Figure(system="dkv", name="restart", round=number, value=2 * number, unit="s"))

@@ -22,14 +22,14 @@ def bodies(load: traffic.Traffic) -> list[dict[str, str]]:
     return [json.loads(load.requests[index].body) for index in load.order]
 
 
-def test_keys_go_in_turn() -> None:
+def test_a_set_load_uses_all_keys_in_order() -> None:
     load = generate(Cell(operation="set", target="leader", connections=1, keys=1_000), DKV, random.Random(1))
     assert [body["key"] for body in bodies(load)] == [traffic.key(number) for number in range(1_000)]
     assert {len(body["val"]) for body in bodies(load)} == {16}
 
 
 @pytest.mark.slow
-def test_of_a_million_keys_a_sample_is_drawn_from_all_over() -> None:
+def test_a_load_on_a_million_keys_samples_from_the_whole_key_range() -> None:
     load = generate(Cell(operation="set", target="leader", connections=1, keys=1_000_000), DKV, random.Random(1))
     numbers = [int(body["key"][1:]) for body in bodies(load)]
     assert len(numbers) == len(set(numbers)) == traffic.DISTINCT_MAX
@@ -58,7 +58,7 @@ def test_the_same_seed_makes_the_same_load(dialect: Dialect, monkeypatch: pytest
         ("ycsb-f", {"get": 2 / 3, "set": 1 / 3}),  # Every second operation is a read and a write.
     ],
 )
-def test_a_mix_has_its_shares(operation: str, shares: dict[str, float]) -> None:
+def test_a_mixed_load_has_the_defined_share_of_each_operation(operation: str, shares: dict[str, float]) -> None:
     load = generate(next(cell for cell in MIXES if cell.operation == operation), DKV, random.Random(5))
     verbs = [json.loads(request.body)["cmd"] if request.body else "scan" for request in load.requests]
     counts = Counter(verbs[index] for index in load.order)
@@ -68,7 +68,7 @@ def test_a_mix_has_its_shares(operation: str, shares: dict[str, float]) -> None:
 
 
 @pytest.mark.slow
-def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
+def test_the_zipf_load_favours_a_few_scattered_keys_but_touches_most_keys() -> None:
     cell = next(cell for cell in MIXES if cell.operation == "ycsb-c")
     keys = Counter(body["key"] for body in bodies(generate(cell, DKV, random.Random(5))))
     most, second = (count for _, count in keys.most_common(2))
@@ -98,7 +98,7 @@ def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
 
 @pytest.mark.parametrize(("operation", "share"), [("ycsb-a", 1), ("ycsb-f", 2 / 3), ("mixed-50", 1)])
 @pytest.mark.slow
-def test_a_read_modify_write_is_one_operation(operation: str, share: float) -> None:
+def test_a_read_modify_write_counts_as_one_operation(operation: str, share: float) -> None:
     load = generate(next(cell for cell in MIXES if cell.operation == operation), DKV, random.Random(5))
     assert load.counted_share == pytest.approx(share, abs=0.01)
 
@@ -116,7 +116,7 @@ def test_batches_are_of_a_hundred_different_keys() -> None:
     assert {request.operations for request in load.requests} == {100}
 
 
-def test_etcd_is_spoken_to_in_base64() -> None:
+def test_etcd_json_requests_encode_keys_and_values_in_base64() -> None:
     assert json.loads(ETCD.set("k", "v").body) == {"key": "aw==", "value": "dg=="}
     assert json.loads(ETCD.get("k", "linearizable").body) == {"key": "aw=="}
     assert json.loads(ETCD.get("k", "none").body)["serializable"] is True
@@ -124,13 +124,13 @@ def test_etcd_is_spoken_to_in_base64() -> None:
     assert base64.b64decode(put["requestPut"]["value"]) == b"v"
 
 
-def test_a_request_is_whole_http() -> None:
+def test_an_encoded_request_has_a_request_line_host_and_content_length() -> None:
     head, _, body = DKV.set("k", "v").encoded("localhost:1").partition(b"\r\n\r\n")
     assert head.startswith(b"POST / HTTP/1.1\r\nHost: localhost:1\r\n")
     assert f"Content-Length: {len(body)}".encode() in head
 
 
-def test_behind_each_key_of_a_scan_there_is_a_whole_page() -> None:
+def test_every_scan_starts_at_a_key_that_is_followed_by_a_full_page() -> None:
     cell = Cell(operation="scan-100", target="leader", connections=1, level="linearizable", keys=1_000)
     ours, theirs = (generate(cell, dialect, random.Random(1)).requests for dialect in (DKV, ETCD))
     assert len(ours) == len(theirs) == 900
@@ -139,7 +139,7 @@ def test_behind_each_key_of_a_scan_there_is_a_whole_page() -> None:
     assert (base64.b64decode(sent["key"]), base64.b64decode(sent["range_end"])) == (b"k0000899\0", b"\0")
 
 
-def test_a_transaction_looks_at_a_key_and_writes_two() -> None:
+def test_a_benchmark_transaction_compares_one_key_and_writes_two() -> None:
     cell = Cell(operation="txn-2", target="leader", connections=1, keys=10)
     ours, theirs = (bodies(generate(cell, dialect, random.Random(1))) for dialect in (DKV, ETCD))
     assert len(ours) == len(theirs) == 5

@@ -30,17 +30,17 @@ def test_operations_are_drawn_by_their_shares(name: str, shares: dict[str, float
 
 
 @pytest.mark.parametrize("loaded", [1, 2, 100, 1_000, 4_096, 9_973])
-def test_each_loaded_record_has_one_rank(loaded: int) -> None:
+def test_popularity_ranks_map_one_to_one_to_the_loaded_records(loaded: int) -> None:
     assert sorted(WORKLOADS["ycsb-a"].record(rank, loaded, 7) for rank in range(loaded)) == list(range(loaded))
 
 
 @pytest.mark.parametrize("loaded", [1_000, 10_000, 1_000_000])
-def test_popular_records_lie_in_every_part_of_the_keys(loaded: int) -> None:
+def test_popular_records_are_spread_over_the_whole_key_range(loaded: int) -> None:
     assert {WORKLOADS["ycsb-e"].record(rank, loaded) * 4 // loaded for rank in range(20)} == {0, 1, 2, 3}
 
 
 @pytest.mark.parametrize(("rank", "inserted", "record"), [(0, 0, 99), (99, 0, 0), (0, 5, 104), (5, 5, 99)])
-def test_the_latest_record_is_the_most_popular_in_d(rank: int, inserted: int, record: int) -> None:
+def test_the_latest_record_is_the_most_popular_in_ycsb_d(rank: int, inserted: int, record: int) -> None:
     assert WORKLOADS["ycsb-d"].record(rank, 100, inserted) == record
 
 

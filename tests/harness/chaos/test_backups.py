@@ -48,7 +48,7 @@ def judged(path: Path, bug: str, workload: str = "register", faults: str = "") -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["register", "append"])
-def test_true_backups_are_valid(tmp_path: Path, workload: str) -> None:
+def test_a_run_with_correct_backups_is_valid(tmp_path: Path, workload: str) -> None:
     verdict = judged(tmp_path, "", workload, "kill,partition")
     assert verdict.validity is Validity.VALID, verdict.sentence
     (check,) = (check for check in verdict.checks if check.name == "backups")
@@ -60,14 +60,14 @@ def test_true_backups_are_valid(tmp_path: Path, workload: str) -> None:
 @pytest.mark.parametrize(
     ("bug", "words"), [("stale", "before it began"), ("torn", "is not one state"), ("damaged", "checksum is wrong")]
 )
-def test_wrong_backups_are_found(tmp_path: Path, workload: str, bug: str, words: str) -> None:
+def test_a_run_with_incorrect_backups_is_invalid(tmp_path: Path, workload: str, bug: str, words: str) -> None:
     verdict = judged(tmp_path, bug, workload)
     assert verdict.validity is Validity.INVALID
     assert words in verdict.sentence
 
 
 @pytest.mark.slow
-def test_a_run_that_got_no_backup_says_so_and_claims_nothing(tmp_path: Path) -> None:
+def test_a_run_without_any_backup_reports_that_and_omits_the_backup_check(tmp_path: Path) -> None:
     verdict = judged(tmp_path, "refuses")
     assert "0 of 3 were taken" in verdict.sentence
     assert "not today" in verdict.sentence

@@ -129,7 +129,7 @@ def _of_adapters_only(fingerprint: Callable[..., str], adapter: Adapter | None, 
 
 
 @pytest.mark.slow
-def test_ten_minutes_have_nine_tenths_of_the_kinds_on_average(machine: Machine) -> None:
+def test_a_ten_minute_budget_covers_nine_tenths_of_the_fault_kinds_on_average(machine: Machine) -> None:
     left_out = []
     for seed in range(1, 9):
         machine.out = Path(f"runs-{seed}")
@@ -141,7 +141,7 @@ def test_ten_minutes_have_nine_tenths_of_the_kinds_on_average(machine: Machine) 
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.slow
-def test_ten_minutes_have_every_workload_and_vary_the_clusters(machine: Machine, seed: int) -> None:
+def test_a_ten_minute_budget_covers_every_workload_and_varies_the_clusters(machine: Machine, seed: int) -> None:
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 560 < machine.now_s <= 600
     assert set(machine.kinds) <= POSSIBLE_KINDS
@@ -165,27 +165,27 @@ def test_ten_minutes_have_every_workload_and_vary_the_clusters(machine: Machine,
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.slow
-def test_two_minutes_have_the_common_faults(machine: Machine, seed: int) -> None:
+def test_a_two_minute_budget_covers_the_common_faults(machine: Machine, seed: int) -> None:
     machine.chaos(f"--budget 2m --seed {seed}")
     assert {"kill", "pause", "isolate-leader", "power-loss", "add", "leave"} <= set(machine.kinds)
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_the_run_on_storage_damages_each_type_of_file_and_the_checkpoint_last(machine: Machine, seed: int) -> None:
+def test_the_storage_run_damages_the_journal_then_a_segment_then_a_checkpoint(machine: Machine, seed: int) -> None:
     machine.chaos(f"--budget 5m --seed {seed}")
     faults = machine.plans[4].faults
     damaged = [fault.parameters["preferred"] for fault in faults if "preferred" in fault.parameters]
     assert damaged[:3] == ["journal", "segment-", "checkpoint"]
 
 
-def test_a_kind_that_does_not_fire_is_dealt_again_but_not_for_ever(machine: Machine) -> None:
+def test_a_fault_kind_that_does_not_fire_is_planned_again_a_limited_number_of_times(machine: Machine) -> None:
     machine.idle_kind = "kill"
     machine.chaos("--budget 3m --seed 1")
     assert 2 <= machine.kinds["kill"] <= 3
     assert "faults kill: planned, but not seen to fire" in machine.summary
 
 
-def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> None:
+def test_a_budget_does_not_vary_explicit_options_even_if_they_equal_the_default(machine: Machine) -> None:
     given = "--nodes 5 --groups 1 --workload register --rate 300 --time 9 --faults pause --tls --backups 0"
     machine.chaos(f"--budget 2m {given} --setting keep_entries=7")
     plans = {(p.nodes, p.workloads, p.rate, p.duration_s, p.settings["keep_entries"]) for p in machine.plans}
@@ -198,12 +198,14 @@ def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> Non
 @pytest.mark.parametrize(
     ("given", "delays_s"), [("--round-trip 1ms --flush 0", (0.001, 0)), ("--node-command old", (0, 0))]
 )
-def test_delays_are_not_varied_if_given_or_if_the_nodes_may_lack_them(machine: Machine, given: str, delays_s) -> None:
+def test_a_budget_does_not_vary_delays_that_are_given_or_possibly_unsupported(
+    machine: Machine, given: str, delays_s
+) -> None:
     machine.chaos(f"--budget 2m --seed 1 --time 3 --faults kill {given}")
     assert {(each.cluster.round_trip_s, each.cluster.flush_s) for each in machine.settings} == {delays_s}
 
 
-def test_green_names_the_promises_that_were_checked_and_those_that_were_not(machine: Machine) -> None:
+def test_a_passing_summary_lists_the_checked_and_the_unchecked_promises(machine: Machine) -> None:
     machine.chaos("--budget 70s --seed 1")
     checked, _, left_out = machine.summary.partition("Left out:")
     assert "| promises checked | kept 4 |" in checked
@@ -226,7 +228,9 @@ def test_green_names_the_promises_that_were_checked_and_those_that_were_not(mach
         (f"--budget 3m --system {__name__}:Store", []),
     ],
 )
-def test_runs_with_episodes(machine: Machine, options: str, durations_s: list[float]) -> None:
+def test_the_options_determine_the_number_and_duration_of_runs_with_episodes(
+    machine: Machine, options: str, durations_s: list[float]
+) -> None:
     assert machine.chaos(f"{options} --seed 1").exit_code == 0
     assert [plan.duration_s for plan in machine.plans if plan.episodes] == durations_s
 
@@ -246,7 +250,9 @@ def test_episodes_respect_the_given_options(machine: Machine) -> None:
         (f"--system {__name__}:Store", "elects_by_majority"),
     ],
 )
-def test_impossible_episodes_are_refused(machine: Machine, options: str, reason: str) -> None:
+def test_options_that_make_episodes_impossible_are_refused_before_any_run(
+    machine: Machine, options: str, reason: str
+) -> None:
     refused = machine.chaos(f"--episodes {options}")
     assert refused.exit_code != 0
     assert reason in refused.output
@@ -254,7 +260,7 @@ def test_impossible_episodes_are_refused(machine: Machine, options: str, reason:
 
 
 @pytest.mark.parametrize(("adapter", "why"), [("Store", "the adapter"), ("Electing", "it needs a run with episodes")])
-def test_unchecked_liveness_is_reported(machine: Machine, adapter: str, why: str) -> None:
+def test_the_summary_says_why_liveness_during_faults_was_not_checked(machine: Machine, adapter: str, why: str) -> None:
     assert "liveness during faults" in machine.chaos(f"--budget 1m --system {__name__}:{adapter}").stdout
     assert f'check "liveness during faults": {why}' in machine.summary
 
@@ -271,38 +277,40 @@ def test_a_passing_budget_ends_with_the_totals_what_was_not_tested_and_the_summa
     assert f'"crashes" in {len(machine.plans)} runs' in machine.summary
 
 
-def test_given_replicas_get_as_many_nodes(machine: Machine) -> None:
+def test_a_budget_with_five_replicas_uses_clusters_of_five_nodes(machine: Machine) -> None:
     machine.chaos("--budget 1m --seed 1 --replicas 5")
     assert {plan.nodes for plan in machine.plans} == {5}
 
 
-def test_a_second_try_keeps_the_workload_that_got_no_answer(machine: Machine) -> None:
+def test_the_retry_of_an_undecided_run_keeps_the_workload_that_got_no_answer(machine: Machine) -> None:
     unanswered = Check(name=pipelines.NAME, validity=Validity.UNKNOWN, sentence="no pipeline was answered")
     machine.found = lambda _: [unanswered] if "pipeline" in machine.plans[-1].workloads else []
     assert machine.chaos("--budget 4m --seed 1 --groups 1").exit_code == 2
 
 
-def test_a_given_fault_gets_clusters_that_can_have_it(machine: Machine) -> None:
+def test_a_requested_fault_gets_clusters_large_enough_for_it(machine: Machine) -> None:
     assert machine.chaos("--budget 1m --faults split-vote,move-slots").exit_code == 0
     assert {plan.nodes for plan in machine.plans} == {5}
     assert "it takes 5 nodes" in machine.chaos("--budget 1m --faults split-vote --nodes 3").output
 
 
 @pytest.mark.parametrize(("adapter", "more"), [("Store", set()), ("Damageable", {"corruption"})])
-def test_another_store_gets_what_its_adapter_offers(machine: Machine, adapter: str, more: set[str]) -> None:
+def test_a_budget_for_another_store_uses_only_what_its_adapter_supports(
+    machine: Machine, adapter: str, more: set[str]
+) -> None:
     assert machine.chaos(f"--budget 3m --seed 1 --system {__name__}:{adapter}").exit_code == 0
     assert {plan.workload for plan in machine.plans} == {"register", "write", "append", "set", "counter"}
     assert {KINDS[kind].family for kind in machine.kinds} == {"kill", "pause", "slow", *more}
     assert "power (all): there is no /dev/fuse" in machine.summary
 
 
-def test_a_short_budget_is_refused_with_the_least_that_works(machine: Machine) -> None:
+def test_a_too_short_budget_is_refused_with_the_minimum_that_works(machine: Machine) -> None:
     refused = machine.chaos("--budget 20s --time 12")
     assert (refused.exit_code, machine.plans) == (64, [])
     assert machine.chaos(f"--budget {refused.output.split()[-1]} --time 12").exit_code == 0
 
 
-def test_only_a_new_violation_ends_a_budget(machine: Machine) -> None:
+def test_a_budget_ends_at_a_new_violation_but_not_at_a_known_one(machine: Machine) -> None:
     Path("known.toml").write_text('[[known]]\nname = "old"\nchecks = ["crashes"]\nsentence = "signal 11"\n')
     machine.found = lambda run: CRASH if run == 1 else [checks.crashes(["n2 logged: panic"])]
     done = machine.chaos("--budget 10m --seed 7 --known known.toml")
@@ -327,7 +335,9 @@ def test_an_undecided_run_is_tried_once_more_at_a_lower_rate(machine: Machine, u
 
 
 @pytest.mark.parametrize(("budget_s", "endless", "code"), [(70, 1, 2), (70, 2, 0), (600, 2, 2)])
-def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless: int, code: int) -> None:
+def test_a_run_cut_off_by_the_end_of_the_budget_is_reported_as_having_no_verdict(
+    machine: Machine, budget_s: int, endless: int, code: int
+) -> None:
     machine.overhead_s = lambda run: 1e6 if run == endless else 6
     assert machine.chaos(f"--budget {budget_s} --seed 1").exit_code == code
     assert machine.now_s <= budget_s
@@ -339,7 +349,7 @@ def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless
 
 
 @pytest.mark.parametrize("endless", [2, 3], ids=["first try", "second try"])
-def test_a_last_cluster_that_never_comes_back_is_not_green(machine: Machine, endless: int) -> None:
+def test_a_budget_does_not_pass_if_its_last_cluster_is_not_seen_to_recover(machine: Machine, endless: int) -> None:
     machine.cut_off = TimeoutError
     machine.found = lambda run: UNDECIDED if run == 2 else []
     machine.overhead_s = lambda run: 1e6 if run == endless else 6
@@ -350,7 +360,9 @@ def test_a_last_cluster_that_never_comes_back_is_not_green(machine: Machine, end
 
 
 @pytest.mark.parametrize(("system", "recovery_s"), [("dkv", 20), (f"{__name__}:SlowToRecover", 90)])
-def test_a_further_run_begins_only_if_its_recovery_fits(machine: Machine, system: str, recovery_s: float) -> None:
+def test_another_run_starts_only_if_its_recovery_time_fits_in_the_budget(
+    machine: Machine, system: str, recovery_s: float
+) -> None:
     machine.found = lambda run: UNDECIDED if run % 2 == 0 else []
     assert machine.chaos(f"--budget 3m --seed 1 --system {system}").exit_code == 0
     assert len(machine.plans) > 1
@@ -358,14 +370,14 @@ def test_a_further_run_begins_only_if_its_recovery_fits(machine: Machine, system
         assert setting.within_s > plan.duration_s + recovery_s
 
 
-def test_a_violation_of_a_second_try_is_reported_with_its_folder(machine: Machine) -> None:
+def test_a_violation_in_a_retry_is_reported_with_the_retrys_folder(machine: Machine) -> None:
     machine.found = lambda run: UNDECIDED if run == 1 else CRASH
     assert machine.chaos("--budget 2m --seed 1").exit_code == 1
     assert "seed-1001-again" in machine.summary
     assert "seed-1001-again" in (machine.out / "junit.xml").read_text()
 
 
-def test_an_interrupted_budget_does_not_look_complete(machine: Machine) -> None:
+def test_an_interrupted_budget_exits_with_130_and_its_summary_says_so(machine: Machine) -> None:
     machine.found = Mock(side_effect=[[], KeyboardInterrupt, KeyboardInterrupt])
     assert machine.chaos("--budget 10m --seed 1").exit_code == 130
     assert "Spent 0:52 of a budget of 10:00, with --seed 1.\n- The command was interrupted." in machine.summary
@@ -374,13 +386,13 @@ def test_an_interrupted_budget_does_not_look_complete(machine: Machine) -> None:
     assert not ElementTree.parse(machine.out / "junit.xml").findall("testcase")
 
 
-def test_a_budget_resumes_under_its_printed_seed(machine: Machine) -> None:
+def test_a_budget_rerun_with_its_printed_seed_keeps_the_finished_runs(machine: Machine) -> None:
     first = json.loads(machine.chaos("--budget 70s -o json").stdout.splitlines()[-1])
     again = json.loads(machine.chaos(f"--budget 70s -o json --seed {first['budget_seed']}").stdout.splitlines()[-1])
     assert again["valid"] > again["kept"] == first["valid"] == 2
 
 
-def test_a_green_series_names_what_the_machine_lacks_and_what_did_not_hold(machine: Machine) -> None:
+def test_a_passing_series_reports_missing_tools_and_unmet_assumptions(machine: Machine) -> None:
     done = machine.chaos(f"--seeds 1 --time 6 --system {__name__}:Store")
     assert done.exit_code == 0
     for text in (done.stderr, machine.summary):
@@ -390,7 +402,7 @@ def test_a_green_series_names_what_the_machine_lacks_and_what_did_not_hold(machi
 
 
 @pytest.mark.parametrize("named", ["--node-command ./store", ""], ids=["by the user", "only in the command line"])
-def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine, named: str) -> None:
+def test_a_stored_verdict_is_reused_only_while_the_node_program_is_unchanged(machine: Machine, named: str) -> None:
     program = Path("store")
     program.touch(0o755)
     options = f"--seeds 1 --time 6 --system {__name__}:Store {named}"
@@ -405,7 +417,7 @@ def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine, named: st
     assert "Skipped: 1 seed" in machine.summary
 
 
-def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Machine) -> None:
+def test_a_budget_reruns_in_its_folder_after_a_fix_even_if_the_faults_differ(machine: Machine) -> None:
     program = Path("store")
     program.touch(0o755)
     options = f"--budget 70s --seed 1 --system {__name__}:Store --node-command ./store"
@@ -428,7 +440,7 @@ def run_episodes_as_an_older_version(machine: Machine, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("options", ["--seeds 1 --time 6", "--budget 70s --seed 1"])
-def test_episodes_run_again_in_the_folder_of_an_older_version(
+def test_episodes_can_be_rerun_in_an_output_folder_of_an_older_version(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, options: str
 ) -> None:
     machine.found = lambda run: CRASH if run == 1 else []
@@ -462,7 +474,9 @@ def test_the_folder_of_an_older_version_is_refused_for_other_faults(machine, mon
     assert ("holds a run with other options" in machine.chaos(f"--episodes --time 6 {now}").output) is is_refused
 
 
-def test_a_budget_includes_the_time_before_its_namespace(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_budget_counts_the_time_spent_before_entering_the_network_namespace(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     inherited = {}
 
     def enter_namespace(_: list[str]) -> None:

@@ -34,26 +34,26 @@ PROGRESS = Progress(
 )
 
 
-def test_the_first_line_tells_the_seed_and_the_place() -> None:
+def test_the_opening_line_shows_the_seed_plan_and_output_folder() -> None:
     told = progress.opening(planned(2, "pause-blink")[0], Path("runs/x"))
     assert "seed 2: 5 nodes, 6 clients, 960 operations in 12 s; faults: " in told
     assert told.endswith(" pause; output in runs/x")
 
 
-def test_a_line_tells_everything() -> None:
+def test_a_progress_line_shows_time_throughput_faults_leader_and_validity() -> None:
     told = progress.line(PROGRESS)
     for word in ("10.0/60 s", "100 op/s", "ok 900", "kill n2, delay n1,n3", "leader n4 term 7", "valid (20 events"):
         assert word in told
 
 
-def test_where_no_terminal_is_lines_come_when_the_phase_changes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_without_a_terminal_progress_is_printed_only_when_the_phase_changes(capsys: pytest.CaptureFixture[str]) -> None:
     with progress.watching(as_json=False) as watch:
         for _ in range(10):
             watch(PROGRESS)
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
-def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_mode_prints_no_progress(capsys: pytest.CaptureFixture[str]) -> None:
     with progress.watching(as_json=True) as watch:
         watch(PROGRESS)
     captured = capsys.readouterr()
@@ -61,20 +61,20 @@ def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize("as_json", [False, True])
-def test_clients_do_not_warn_of_the_outages_that_a_run_causes(as_json, caplog):
+def test_client_warnings_are_suppressed_during_a_run(as_json, caplog):
     with progress.watching(as_json=as_json):
         log_warning("during")
     log_warning("after")
     assert caplog.messages == ["after"]
 
 
-def test_a_valid_run_ends_with_passed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_summary_of_a_valid_run_ends_with_passed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     verdict = executed(tmp_path / "run", planned(1, "", duration_s=3.0))
     command.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", [])
     assert capsys.readouterr().out.endswith("\nPASSED\n")
 
 
-def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_run_is_summarised_as_text_and_as_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
     command.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", ["dkv-harness chaos --replay x"])
     shown = capsys.readouterr().out
@@ -90,13 +90,13 @@ def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.Capt
 @pytest.mark.parametrize(
     ("asked_s", "is_replay", "used_s"), [(None, False, 30), (5, False, 5), (math.inf, False, None), (None, True, None)]
 )
-def test_a_run_from_before_the_option_replays_without_writeback(
+def test_a_run_recorded_before_the_writeback_option_replays_without_writeback(
     asked_s: float | None, is_replay: bool, used_s: float | None
 ) -> None:
     assert commands._writeback_s(asked_s, "zookeeper", MANIFEST if is_replay else None, fuse=False) == used_s
 
 
-def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kernel_link_cuts_are_healed_before_a_run_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     told = []
 
     class Kernel:
@@ -116,7 +116,7 @@ def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.Mon
     assert told == ["healed", "ran"]
 
 
-def test_a_repeated_run_keeps_its_options_unless_they_are_typed(
+def test_a_replay_keeps_the_recorded_options_unless_they_are_given_again(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(commands, "obstacle", lambda: None)

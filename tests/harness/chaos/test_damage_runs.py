@@ -29,14 +29,16 @@ def injections(path: Path) -> list[dict[str, object]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("manner", [(), ("refuses",)])
 @pytest.mark.parametrize("seed", [1, 2])
-def test_nodes_that_mend_or_are_replaced_are_valid(tmp_path: Path, seed: int, manner: tuple[str, ...]) -> None:
+def test_a_run_is_valid_if_damaged_nodes_are_repaired_or_replaced(
+    tmp_path: Path, seed: int, manner: tuple[str, ...]
+) -> None:
     verdict = executed(tmp_path / "run", planned(seed, "corruption,members,kill", duration_s=30.0, rate=10.0), manner)
     assert verdict.validity is Validity.VALID, verdict.sentence
     assert validities(verdict)[checks.MENDED] is Validity.VALID
 
 
 @pytest.mark.slow
-def test_a_node_that_never_mends_is_a_violation_and_no_other_is_damaged_or_removed(tmp_path: Path) -> None:
+def test_a_node_that_never_repairs_is_a_violation_and_blocks_further_damage_and_removal(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=30.0, rate=5.0)
     faults = (fault(1, "flip-bit", 1, 1, "n2"), fault(2, "cut-file", 5, 1, "n3"), fault(3, "remove", 6, 1, "n4"))
     verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations), ["never mends"])
@@ -45,7 +47,7 @@ def test_a_node_that_never_mends_is_a_violation_and_no_other_is_damaged_or_remov
     assert [record.get("fired") for record in injections(tmp_path / "run")] == [None, False, False]
 
 
-def test_damage_waits_for_a_change_of_members_and_the_next_change_for_the_mending(tmp_path: Path) -> None:
+def test_damage_waits_for_a_membership_change_and_the_next_change_waits_for_the_repair(tmp_path: Path) -> None:
     plan, operations = planned(1, "", rate=5.0)
     faults = (fault(1, "remove", 1, 2, "n2"), fault(2, "flip-bit", 1.5, 1, "n3"), fault(3, "leave", 2, 1, "n4"))
     verdict = executed(tmp_path / "run", (replace(plan, faults=faults), operations))
@@ -54,14 +56,14 @@ def test_damage_waits_for_a_change_of_members_and_the_next_change_for_the_mendin
     assert began_s == [pytest.approx(at_s, abs=0.5) for at_s in (1.0, 3.3, 4.8)]
 
 
-def test_damage_is_done_after_removals_that_came_to_nothing(tmp_path: Path) -> None:
+def test_damage_is_still_injected_after_removals_that_had_no_effect(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=20.0, rate=5.0)
     faults = (fault(1, "purge", 1, 3, "all"), fault(2, "lose-file", 8, 1, "any"))
     executed(tmp_path / "run", (replace(plan, nodes=3, faults=faults), operations))
     assert [record.get("fired") for record in injections(tmp_path / "run")] == [None, None]
 
 
-def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
+def test_a_damage_fault_that_changed_no_file_counts_as_not_fired(tmp_path: Path) -> None:
     verdict = executed(tmp_path / "run", planned(1, "corruption", rate=5.0), ["no files"])
     assert {record["fired"] for record in injections(tmp_path / "run")} == {False}
     assert verdict.validity is Validity.UNKNOWN
@@ -69,7 +71,7 @@ def test_a_fault_that_changed_no_file_did_not_fire(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("identity", "violated"), [("n1.a", True), ("n1.b", False)])
-def test_only_a_new_identity_may_begin_again(identity: str, violated: bool) -> None:
+def test_only_a_node_with_a_new_identity_may_restart_with_term_and_log_at_zero(identity: str, violated: bool) -> None:
     invariants = Invariants()
     before = NodeSample(time_s=0, node="n1", process="running", role="follower", term=3, commit=9, last=9)
     invariants.feed(replace(before, identity="n1.a"), 1)
@@ -78,7 +80,7 @@ def test_only_a_new_identity_may_begin_again(identity: str, violated: bool) -> N
 
 
 @pytest.mark.parametrize(("start", "excused"), [(0, False), (10, True), (20, True), (30, False)])
-def test_a_node_may_end_over_damage_until_it_is_replaced(start: int, excused: bool) -> None:
+def test_a_damaged_nodes_exit_is_excused_until_the_node_is_replaced(start: int, excused: bool) -> None:
     armed = [Armed("n1", 10, crashes.DAMAGE), Armed("n2", 0, crashes.DAMAGE), Armed("n1", 30, crashes.REPLACED)]
     told = list(crashes.sentences(Life("n1", start, start + 10, 2), b"", armed, crashes.dkv_sign))
     assert told == ([] if excused else ["n1 ended with exit code 2 by itself"])

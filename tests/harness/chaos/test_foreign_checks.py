@@ -24,7 +24,9 @@ from tests.harness.chaos.runs import executed, planned
     ],
 )
 @pytest.mark.slow
-def test_copies_at_rest(of_n2: list[str | None], validity: str, told: str, tmp_path: Path) -> None:
+def test_replica_digests_are_compared_at_the_end_of_a_run(
+    of_n2: list[str | None], validity: str, told: str, tmp_path: Path
+) -> None:
     answers = iter(of_n2)
 
     async def digests() -> Mapping[str, str | None]:
@@ -48,7 +50,7 @@ def test_lost_writes_are_counted_and_the_failover_is_named() -> None:
     )
 
 
-def test_a_steady_plan_for_a_system_without_cas() -> None:
+def test_a_plan_with_periodic_faults_can_leave_out_cas_operations() -> None:
     plan, operations = draw(
         seed=1,
         duration_s=10,
@@ -67,7 +69,9 @@ def test_a_steady_plan_for_a_system_without_cas() -> None:
 
 @pytest.mark.parametrize(("every_s", "is_kept"), [(5.0, True), (0.1, False)])
 @pytest.mark.slow
-def test_steady_faults_wait_for_the_nodes_and_say_so(every_s: float, is_kept: bool, tmp_path: Path) -> None:
+def test_periodic_faults_wait_for_recovery_and_the_verdict_says_if_the_pace_was_kept(
+    every_s: float, is_kept: bool, tmp_path: Path
+) -> None:
     pair = draw(
         seed=1, duration_s=15, nodes=3, kinds=["kill-leader"], workload="write", clients=2, rate=10, every_s=every_s
     )

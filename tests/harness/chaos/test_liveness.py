@@ -45,7 +45,7 @@ def overloaded(system):
     return without_failover(system)
 
 
-def test_sound_system_tolerates_each_fault(tmp_path):
+def test_a_healthy_system_passes_the_liveness_check_for_each_fault(tmp_path):
     assert checked(tmp_path, COMPLETE_FAILURES).detail == {"faults": len(COMPLETE_FAILURES)}
 
 
@@ -56,10 +56,10 @@ def test_recovery_only_after_healing_is_a_violation(tmp_path):
     assert "write liveness" in check.last_operations[-1]
 
 
-def test_overloaded_machine_leaves_the_check_out(tmp_path):
+def test_an_overloaded_machine_skips_the_liveness_check(tmp_path):
     assert "not responsive" in checked(tmp_path, ISOLATED_LEADER, overloaded).why_not_run
 
 
-def test_run_that_stopped_before_the_check_does_not_blame_the_nodes():
+def test_the_liveness_check_is_skipped_if_the_run_stopped_before_it():
     (check,) = liveness.Liveness(Mock(target=Mock(recovery_s=20))).online_checks()
     assert check.why_not_run == "no fault lasted until its check"

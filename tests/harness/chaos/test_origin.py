@@ -27,7 +27,7 @@ from dkv_harness.chaos.origin import folder_for, relative_names
         ("etcd", None, "started/etcd started/Makefile", "here"),
     ],
 )
-def test_the_folder_has_what_the_run_names(
+def test_a_replay_uses_the_folder_that_contains_the_files_named_by_the_run(
     system: str, command: str | None, files: str, expected: str, tmp_path: Path
 ) -> None:
     for name in (*files.split(), "project/runs/bad/plan.json"):

@@ -24,7 +24,9 @@ class FakeCertificates:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("behind", "words"), [([], "nothing wrong"), (["n2"], "n2 did not show the new certificate")])
-def test_every_node_must_take_up_its_new_certificate(tmp_path: Path, behind: list[str], words: str) -> None:
+def test_a_run_checks_that_every_node_loads_its_renewed_certificate(
+    tmp_path: Path, behind: list[str], words: str
+) -> None:
     certificates, pair = FakeCertificates(behind), planned(1, "", duration_s=30.0, rate=5.0)
     verdict = executed(tmp_path, pair, target=lambda system: replace(system.target(), certificates=certificates))
     assert words in verdict.sentence

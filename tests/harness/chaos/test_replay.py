@@ -42,17 +42,17 @@ def replay(tmp_path, monkeypatch):
         ("valid unknown valid", 2, 3, "out/try-2"),
     ],
 )
-def test_worst_try_is_reported(replay, verdicts, code, tries, run):
+def test_a_replay_with_reruns_reports_the_worst_try(replay, verdicts, code, tries, run):
     done = replay(verdicts, "--reruns 3 -o json")
     told = json.loads(done.stdout)
     assert (done.exit_code, told["tries"], told["run"]) == (code, tries, run)
 
 
-def test_replay_without_reruns_runs_once_in_out(replay):
+def test_a_replay_without_reruns_runs_once_in_the_output_folder(replay):
     assert json.loads(replay("valid invalid", "-o json").stdout)["run"] == "out"
 
 
-def test_output_has_the_tries_and_the_next_command(replay):
+def test_replay_output_shows_the_number_of_tries_and_the_next_command(replay):
     shown = replay("valid invalid", "--reruns 3").stdout
     assert "2 replays, a violation in the last\n" in shown
     assert "dkv-harness chaos --replay out/try-2 --reruns 10\n" in shown

@@ -36,7 +36,7 @@ def failed(verdict: Verdict) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["register", "append", "set", "counter"])
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_correct_system_is_valid_whatever_is_done_to_it(tmp_path: Path, workload: str, seed: int) -> None:
+def test_a_correct_system_is_valid_under_all_faults_and_workloads(tmp_path: Path, workload: str, seed: int) -> None:
     verdict = executed(tmp_path / "run", planned(seed, "all", workload))
     assert verdict.validity is Validity.VALID, verdict.sentence
     assert failed(verdict) == []
@@ -45,7 +45,7 @@ def test_a_correct_system_is_valid_whatever_is_done_to_it(tmp_path: Path, worklo
 
 
 @pytest.mark.slow
-def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
+def test_a_run_writes_its_plan_and_logs_and_reports_each_phase(tmp_path: Path) -> None:
     pair, shown = planned(4, "kill,partition"), list[Progress]()
     verdict = executed(tmp_path / "run", pair, shown=shown)
     assert load_plan(tmp_path / "run") == pair
@@ -61,7 +61,7 @@ def test_what_a_run_leaves_behind(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bugs", [(), ("lost write",)], ids=["whole", "stopped"])
-def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str, ...]) -> None:
+def test_the_report_and_the_verdict_show_the_same_counts(tmp_path: Path, bugs: tuple[str, ...]) -> None:
     """One fault is never begun, as when it waits for its turn until the run is over."""
     plan, operations = planned(2, "all", "append")
     never = Fault(number=99, kind="kill", start_s=0.0, duration_s=0.001, targets=("any",))
@@ -116,7 +116,7 @@ def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str
 
 
 @pytest.mark.slow
-def test_who_left_unheard_is_not_waited_for(tmp_path: Path) -> None:
+def test_a_node_killed_after_its_leave_took_effect_is_not_expected_to_return(tmp_path: Path) -> None:
     """Killed in the midst of its leave, which was done: in one of a hundred runs of an unchanged node a false alarm."""
     verdict = executed(tmp_path / "run", planned(2, "add"), ["unheard leave"])
     assert verdict.validity is Validity.VALID, verdict.sentence
@@ -132,12 +132,12 @@ def test_a_lost_write_is_found_by_every_workload(tmp_path: Path, workload: str) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["append", "set", "counter"])
-def test_final_reads_alone_find_it_too(tmp_path: Path, workload: str) -> None:
+def test_a_lost_write_is_also_found_by_the_final_reads(tmp_path: Path, workload: str) -> None:
     verdict = executed(tmp_path / "run", planned(2, "", workload), ["lost write"], keep_going=True)
     assert "acknowledged exactly once" in failed(verdict)
 
 
-def test_a_violation_ends_the_run_and_freezes_everything(tmp_path: Path) -> None:
+def test_a_violation_ends_the_run_early_unless_keep_going_is_set(tmp_path: Path) -> None:
     shown = list[Progress]()
     verdict = executed(tmp_path / "run", planned(2, ""), ["lost write"], shown=shown)
     assert verdict.statistics["elapsed_s"] < 11.0
@@ -152,7 +152,7 @@ def test_a_violation_ends_the_run_and_freezes_everything(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_the_same_plan_does_the_same_again(tmp_path: Path) -> None:
+def test_replaying_a_plan_gives_byte_identical_history_and_fault_logs(tmp_path: Path) -> None:
     executed(tmp_path / "run", planned(5, "all"))
     pair = load_plan(tmp_path / "run")
     executed(tmp_path / "again", pair)
@@ -160,7 +160,7 @@ def test_the_same_plan_does_the_same_again(tmp_path: Path) -> None:
         assert (tmp_path / "run" / name).read_bytes() == (tmp_path / "again" / name).read_bytes(), name
 
 
-def test_a_directory_holds_one_run(tmp_path: Path) -> None:
+def test_a_run_refuses_a_directory_that_already_holds_a_run(tmp_path: Path) -> None:
     executed(tmp_path, planned(5, "", duration_s=4.0))
     with pytest.raises(HarnessError, match="holds a run already"):
         executed(tmp_path, planned(5, "", duration_s=4.0))
@@ -182,7 +182,7 @@ def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
     assert "progress" in failed(verdict)
 
 
-def test_a_controller_that_has_seen_enough_ends_the_clients_early(tmp_path: Path) -> None:
+def test_a_controller_can_end_the_clients_before_the_planned_duration(tmp_path: Path) -> None:
     plan, operations = planned(1, "", duration_s=30.0, rate=20.0)
     pair = msgspec.structs.replace(plan, faults=(fault(1, "pause", 2, 1, "n2"),)), operations
     controller = AsyncMock(kinds={})
@@ -213,14 +213,14 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize(("step", "error"), [("_wait_write", TimeoutError), ("compare", TimeoutAfterRecovery)])
-def test_a_run_out_of_time_tells_whether_its_cluster_had_recovered(step, error, tmp_path, monkeypatch) -> None:
+def test_a_runs_timeout_error_type_shows_whether_the_cluster_had_recovered(step, error, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(FinalPhase, step, lambda _: asyncio.Event().wait())
     with pytest.raises(TimeoutError) as raised:
         executed(tmp_path / "run", planned(1, "", duration_s=3.0), within_s=15)
     assert raised.type is error
 
 
-def test_a_run_out_of_time_has_a_verdict_only_if_it_found_a_violation(tmp_path: Path) -> None:
+def test_a_timed_out_run_has_a_verdict_only_if_it_found_a_violation(tmp_path: Path) -> None:
     with pytest.raises(TimeoutError):
         executed(tmp_path / "sound", planned(2, "kill"), within_s=2)
     verdict = executed(tmp_path / "broken", planned(2, "kill"), ["lost write"], keep_going=True, within_s=11)
@@ -230,7 +230,7 @@ def test_a_run_out_of_time_has_a_verdict_only_if_it_found_a_violation(tmp_path: 
 
 @pytest.mark.parametrize("faults", ["", "kill-leader"])
 @pytest.mark.slow
-def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> None:
+def test_a_verdict_counts_the_operations_faults_and_states_that_the_run_covered(faults: str, tmp_path: Path) -> None:
     pair = planned(2, faults, rate=20)
     statistics = executed(tmp_path, pair).statistics
     covered = statistics["covered"]
@@ -239,7 +239,7 @@ def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> N
     assert bool(covered["states"]["new leader"]) == bool(faults)
 
 
-def test_watchers_that_a_violation_left_unjudged_are_not_covered(tmp_path: Path) -> None:
+def test_watchers_left_unchecked_after_a_violation_do_not_count_as_covered(tmp_path: Path) -> None:
     plan, operations = planned(2, "kill")
     plan = msgspec.structs.replace(plan, mix={**plan.mix, BESIDE: ["watch"]})
     with patch("dkv_harness.chaos.side_clients.Watchers.prepare"):

@@ -49,7 +49,9 @@ def series(numbers: Sequence[int], out: Path, outcome_of: Callable[[int, Path], 
         ("trouble trouble trouble valid", "trouble trouble trouble", 3),
     ],
 )
-def test_results(runs: str, results: str, code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_result_of_each_seed_appears_in_the_exit_code_junit_file_and_summary(
+    runs: str, results: str, code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     names, expected = runs.split(), results.split()
 
     def verdict_of(seed: int, run: Path) -> Verdict | Refused:
@@ -79,13 +81,13 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.parametrize("text", ["[[known", KNOWN.replace("signal", "("), KNOWN.replace("sentence", "sentense")])
-def test_a_wrong_file_of_known_violations(text: str, tmp_path: Path) -> None:
+def test_a_malformed_file_of_known_violations_is_a_usage_error(text: str, tmp_path: Path) -> None:
     (known := tmp_path / "known.toml").write_text(text)
     with pytest.raises(UsageError, match="cannot be read"):
         seeds.load_known(known)
 
 
-def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctrl_c_reports_the_seeds_that_were_already_judged(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def verdict_of(seed: int, run: Path) -> Verdict:
         if seed == 2:
             raise KeyboardInterrupt
@@ -103,7 +105,7 @@ def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.Capt
     assert "unfinished work was not judged" in err
 
 
-def test_a_stale_read_is_known_by_each_released_wording(tmp_path: Path) -> None:
+def test_known_violation_patterns_match_a_stale_read_in_each_released_wording(tmp_path: Path) -> None:
     verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
     [check] = [check for check in verdict.checks if check.name == "linearizability"]
 

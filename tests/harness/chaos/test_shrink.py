@@ -20,7 +20,7 @@ from tests.harness.virtual_time import run
 
 
 @pytest.mark.slow
-def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Path) -> None:
+def test_a_bug_that_needs_one_kind_of_fault_shrinks_to_that_fault(tmp_path: Path) -> None:
     runs = 0
 
     def trial(pair: Pair, _: float) -> Outcome:
@@ -51,7 +51,7 @@ def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Pa
     assert said[-1] == f"{best.name}: failed 4 of 4"
 
 
-def test_what_does_not_fail_again_is_not_shrunk() -> None:
+def test_a_plan_that_does_not_fail_again_is_not_shrunk() -> None:
     shrinker = Shrinker(lambda *_: Outcome(False), 3, lambda _: None)
     assert shrinker.shrink(planned(1, "kill")) is None
     assert shrinker.trials == 3 * WHOLE
@@ -75,7 +75,7 @@ class Timed:
 
 
 @pytest.mark.parametrize("time_s", [30, 60, 90, 200])
-def test_the_search_and_its_confirmations_end_within_the_time(time_s: float) -> None:
+def test_shrinking_and_its_confirmation_runs_end_within_the_time_limit(time_s: float) -> None:
     trials = Timed(lambda plan: bool(plan.faults))
     shrinker = trials.shrinker(time_s)
     best = shrinker.shrink(planned(4, "kill,partition", duration_s=25.0), violation_s=8.0)
@@ -85,7 +85,7 @@ def test_the_search_and_its_confirmations_end_within_the_time(time_s: float) -> 
     assert time_s < 200 or best.runs == 2 + CONFIRMATIONS
 
 
-def test_a_run_that_had_to_give_up_does_not_count() -> None:
+def test_a_run_cut_off_by_the_time_limit_does_not_count_as_a_trial() -> None:
     shrinker = Timed(lambda _: True, overhead_s=60.0).shrinker(30.0)
     assert (shrinker.shrink(planned(4, "kill", duration_s=25.0)), shrinker.trials) == (None, 0)
 
@@ -99,7 +99,7 @@ def test_the_plan_cut_off_after_the_violation_is_tried_first(needs_s: float, fir
     assert best.pair[0].duration_s == first_s[-1]
 
 
-def test_one_failure_is_enough_where_the_whole_plan_fails_rarely() -> None:
+def test_one_failure_confirms_a_smaller_plan_if_the_whole_plan_rarely_fails() -> None:
     """The whole plan fails at its sixth run, the plan without faults at its second."""
     outcomes = iter([*[False] * 5, True, False, True])
     shrinker = Shrinker(lambda *_: Outcome(next(outcomes, False), 99.0), 2, lambda _: None)
@@ -129,7 +129,7 @@ def scripted(pair: Pair, whole: str, smaller: dict[int, str]) -> Shrinker:
         ("x.", {3: ".xxxx", 1: ".."}, 3, "failed 4 of 5"),
     ],
 )
-def test_the_smallest_of_the_plans_that_fail_most_often_is_handed_over(
+def test_shrinking_returns_the_smallest_of_the_plans_that_fail_most_often(
     whole: str, smaller: dict[int, str], clients: int, tally: str
 ) -> None:
     pair = planned(1, "kill")
@@ -138,7 +138,7 @@ def test_the_smallest_of_the_plans_that_fail_most_often_is_handed_over(
     assert (best.pair[0].clients, best.tally) == (clients, tally)
 
 
-def test_a_bug_that_gets_rare_in_small_plans_is_handed_over_in_a_plan_that_shows_it() -> None:
+def test_shrinking_prefers_a_reliably_failing_plan_to_a_smaller_flaky_one() -> None:
     """It always shows with all six clients and any fault, and else once in five runs."""
     pair, rng = planned(4, "kill,partition", duration_s=25.0, rate=5.0), random.Random(1)
 

@@ -29,7 +29,7 @@ STRANGE = {
 
 
 @pytest.mark.parametrize("text", STRANGE.values(), ids=STRANGE)
-def test_what_cannot_be_understood_is_unknown(text: str, tmp_path: Path) -> None:
+def test_an_unparsable_history_gets_no_verdict_and_exit_code_2(text: str, tmp_path: Path) -> None:
     path = tmp_path / "history"
     path.write_text(text)
     verdict = checking.check_file(path)
@@ -38,7 +38,7 @@ def test_what_cannot_be_understood_is_unknown(text: str, tmp_path: Path) -> None
     assert checking.exit_code([verdict]) == 2
 
 
-def test_no_operation_is_no_verdict_where_they_may_have_been_overlooked(tmp_path: Path) -> None:
+def test_a_file_without_any_operations_gets_exit_code_2(tmp_path: Path) -> None:
     log, empty = tmp_path / "etcd.log", tmp_path / "empty.edn"
     log.write_text("INFO  jepsen.core - Setting up nodes\nINFO  jepsen.core - Everything looks fine\n")
     empty.write_text("[]")
@@ -48,12 +48,14 @@ def test_no_operation_is_no_verdict_where_they_may_have_been_overlooked(tmp_path
     assert "nothing was judged" in checking.render(verdict)
 
 
-def test_the_directory_of_a_jepsen_run(tmp_path: Path) -> None:
+def test_a_jepsen_run_directory_is_checked_through_its_history_edn(tmp_path: Path) -> None:
     (tmp_path / "history.edn").write_text(INVOKE)
     assert checking.check_file(tmp_path).format == "EDN"
 
 
-def test_a_defect_is_no_verdict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_checker_error_exits_with_2_and_is_reported_as_a_bug(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def broken(*_: object) -> checking.FileVerdict:
         raise AssertionError("rule 12")
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.skipif(not CORPUS.exists(), reason=MISSING)
 
 
 @pytest.mark.parametrize("name", IS_LINEARIZABLE)
-def test_verdict(name: str) -> None:
+def test_the_verdict_on_each_public_history_agrees_with_porcupine(name: str) -> None:
     assert len(pair(files.read(CORPUS / name).events)) == (CORPUS / name).read_text().count(":invoke")
     verdict = checking.check_file(CORPUS / name)
     assert checking.exit_code([verdict]) == (0 if IS_LINEARIZABLE[name] else 1)

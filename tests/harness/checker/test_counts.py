@@ -16,21 +16,21 @@ def with_step_2_in_doubt():
 @pytest.mark.parametrize(
     ("steps", "validity"), [([1, 1, 2, 2], "valid"), ([0, 1], "invalid"), ([3], "invalid"), ([2, 1], "invalid")]
 )
-def test_reads_in_a_row_never_go_back_and_show_nothing_unsent(steps, validity):
+def test_successive_reads_must_not_go_back_or_show_an_unsent_transaction(steps, validity):
     answers = with_step_2_in_doubt()
     for step in steps:
         answers.hear_step("count", "k", step, answers.known_step)
     assert answers.check().validity == validity
 
 
-def test_a_slow_read_may_show_what_was_known_when_it_began():
+def test_a_slow_read_may_return_the_state_from_when_it_began():
     answers = with_step_2_in_doubt()
     answers.hear_step("wait", "k", 2, 1)
     answers.hear_step("count", "k", 1, 1)
     assert (answers.check().validity, answers.known_step) == ("valid", 2)
 
 
-def test_the_first_wrong_answer_is_told():
+def test_the_check_reports_the_first_wrong_answer():
     answers = with_step_2_in_doubt()
     for count in (7, 8, 6, 7):
         answers.expect("count", "jobs/", count, 7)
@@ -38,7 +38,7 @@ def test_the_first_wrong_answer_is_told():
 
 
 @pytest.mark.parametrize("missing", KINDS)
-def test_a_kind_without_an_answer_leaves_the_check_undecided(missing):
+def test_a_request_kind_that_was_never_answered_leaves_the_check_undecided(missing):
     answers = Answers(float)
     for kind in set(KINDS) - {missing}:
         answers.hear_step(kind, "k", 0, 0)

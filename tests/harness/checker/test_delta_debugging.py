@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 @given(st.integers(1, 24), st.sets(st.integers(0, 23), max_size=4))
 @settings(max_examples=100, deadline=None, derandomize=True)
-def test_it_finds_exactly_what_is_needed(count: int, needed: set[int]) -> None:
+def test_minimize_finds_exactly_the_needed_items_in_few_trials(count: int, needed: set[int]) -> None:
     needed = {number for number in needed if number < count}
     tried = 0
 

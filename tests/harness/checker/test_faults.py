@@ -20,7 +20,7 @@ OPERATIONS_MAX = 8
 @pytest.mark.slow
 @pytest.mark.parametrize("model", ["register", "kv", "append", "set", "counter"])
 @pytest.mark.parametrize("unique", [True, False], ids=["unique", "few values"])
-def test_a_correct_store_is_never_refused(model: str, unique: bool) -> None:
+def test_histories_of_a_correct_store_are_never_judged_invalid(model: str, unique: bool) -> None:
     for seed in range(25):
         rng = random.Random(f"{model}{seed}")
         clients, unknown = rng.randrange(1, 9), rng.choice([0, 0.02, 0.1])
@@ -33,7 +33,7 @@ def test_a_correct_store_is_never_refused(model: str, unique: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 @pytest.mark.parametrize("seed", range(3))
-def test_each_fault_is_refused_and_explained(fault: Fault, seed: int) -> None:
+def test_each_injected_history_fault_is_judged_invalid_and_explained(fault: Fault, seed: int) -> None:
     model = MODELS[fault.model]
     operations = broken(fault, random.Random(seed), 250, 6)
     assert judge(model, {"k": operations}).validity is Validity.INVALID
@@ -46,7 +46,7 @@ def test_each_fault_is_refused_and_explained(fault: Fault, seed: int) -> None:
 
 
 @pytest.mark.parametrize("model", ["register", "kv", "append", "set", "counter"])
-def test_leaving_out_invents_no_violation(model: str) -> None:
+def test_reducing_a_linearizable_history_never_creates_a_violation(model: str) -> None:
     """Whatever part of a linearizable history may be looked at by itself, it is linearizable."""
     for seed in range(150):
         rng = random.Random(f"{model}{seed}")
@@ -60,18 +60,18 @@ def test_leaving_out_invents_no_violation(model: str) -> None:
             assert not reduction.refuted(kept), f"seed {seed}: {kept}"
 
 
-def test_there_are_enough() -> None:
+def test_there_are_at_least_13_history_faults_with_unique_names() -> None:
     assert len(FAULTS) >= 13
     assert len({fault.name for fault in FAULTS}) == len(FAULTS)
 
 
-def test_of_two_overlapping_writes_neither_is_called_newer() -> None:
+def test_an_explanation_calls_neither_of_two_overlapping_writes_newer() -> None:
     steps = (wrote("@a", 1, 3), wrote("@b", 2, 4), read("@b", 5, 6), read("@a", 7, 8))
     history = broken(Fault("overlap", "register", steps, ""), random.Random(0), 100, 4)
     assert "although @b had been acknowledged" in explain(MODELS["register"], "k", history).sentence
 
 
-def test_the_sentence_of_the_stale_read() -> None:
+def test_a_stale_read_is_explained_by_the_two_writes_and_the_read() -> None:
     fault = next(fault for fault in FAULTS if fault.name == "stale read")
     explanation = explain(MODELS["register"], "k", broken(fault, random.Random(0), 100, 4))
     assert explanation.sentence == (

@@ -17,7 +17,7 @@ MODELS = ("register", "kv", "append", "set", "counter")
 @pytest.mark.slow
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("cut_after", [1, 4, 1000])
-def test_equal_to_the_batch_at_every_look(model: str, cut_after: int) -> None:
+def test_the_incremental_verdict_equals_the_batch_verdict_after_every_event(model: str, cut_after: int) -> None:
     invalid = 0
     for seed in range(120):
         rng = random.Random(f"{model}{seed}")
@@ -38,7 +38,7 @@ def test_equal_to_the_batch_at_every_look(model: str, cut_after: int) -> None:
 
 
 @pytest.mark.slow
-def test_cuts_leave_little_to_judge_again() -> None:
+def test_repeated_incremental_verdicts_cost_much_less_than_full_rechecks() -> None:
     history = events(simulated(random.Random(1), "register", 2_000, 4, unknown=0.01))
     checker = Checker("register")
     steps, width = 0, 0
@@ -52,7 +52,7 @@ def test_cuts_leave_little_to_judge_again() -> None:
     assert steps < 12 * whole, "80 looks at everything would cost 40 times as much"
 
 
-def test_only_touched_keys_are_judged() -> None:
+def test_a_key_without_new_events_is_not_judged_again() -> None:
     checker = Checker("register")
     for event in events(simulated(random.Random(1), "register", 50, 3)):
         checker.feed(event)
@@ -60,7 +60,7 @@ def test_only_touched_keys_are_judged() -> None:
     assert checker.verdict().keys["k"] is first
 
 
-def test_a_hard_key_hides_no_violation_on_another() -> None:
+def test_an_undecided_key_does_not_hide_a_violation_on_another_key() -> None:
     hard = simulated(random.Random(3), "register", 400, 40, unique=False, unknown=0.2)
     easy = simulated(random.Random(4), "register", 30, 3, plain=True)
     read = next(operation for operation in easy if operation.f == "read" and operation.known)
@@ -82,7 +82,7 @@ def test_a_hard_key_hides_no_violation_on_another() -> None:
     assert checker.verdict(steps_max=8_000).keys["k"].steps > undecided.steps, "a larger budget is tried"
 
 
-def test_what_was_found_before_a_cut_says_nothing_of_what_comes_after_it() -> None:
+def test_a_conclusion_before_an_incremental_cut_causes_no_false_alarm_after_it() -> None:
     """A false alarm of an earlier version: the read of nothing is over at the cut, and says nothing of the delete."""
 
     def event(process: int, type: str, f: str, value: object = None) -> Event:

@@ -45,18 +45,18 @@ HISTORIES = {
 
 
 @pytest.mark.parametrize(("steps", "validity"), HISTORIES.values(), ids=HISTORIES)
-def test_two_holders_are_never_promised_the_same_time(steps, validity):
+def test_overlapping_leases_of_two_holders_are_a_violation(steps, validity):
     assert judged(steps) == validity
 
 
 @pytest.mark.parametrize(
     ("span", "validity"), [((0, 9), "invalid"), ((0, 9.6), "valid"), ((11, inf), "valid"), ((12.1, inf), "invalid")]
 )
-def test_a_wrong_clock_excuses_only_between_the_first_request_and_the_second_answer(span, validity):
+def test_a_clock_fault_excuses_an_overlap_only_between_first_request_and_second_answer(span, validity):
     assert judged([ANN, lease("bob", 2, 12, 15)], [span]) == validity
 
 
-def test_only_a_monotonic_clock_counts_as_wrong_and_only_until_its_fault_is_over():
+def test_only_faults_of_the_monotonic_clock_count_and_only_until_they_are_healed():
     kinds = enumerate(("clock-jump", "clock-rate", "hasty-leader", "wall-jump", "pause"))
     faults = [Fault(number=at, kind=kind, start_s=at, duration_s=1, targets=(), parameters={}) for at, kind in kinds]
     phases = enumerate(((Phase.HEAL, None), (Phase.INJECT, False), (Phase.INJECT, None)))
@@ -73,7 +73,7 @@ def test_only_a_monotonic_clock_counts_as_wrong_and_only_until_its_fault_is_over
         pytest.param([lease("bob", 1, 11, 14, "other")], "valid", id="of another lock"),
     ],
 )
-def test_no_wrong_clock_excuses_a_repeated_token(later, validity):
+def test_a_clock_fault_does_not_excuse_a_repeated_fencing_token(later, validity):
     assert judged([ANN, *later], [(0, inf)]) == validity
 
 

@@ -143,7 +143,7 @@ TWO_WRITES = [(0, "write", 1, 1), (0, "write", 2, 2)]
         ([*TWO_WRITES, (1, "watch", {"complete": True}, [1])], "2 after 2 changes"),
     ],
 )
-def test_the_model_is_guessed_and_the_violation_told(rows, sentence):
+def test_the_model_is_inferred_and_a_violation_is_explained(rows, sentence):
     told = explanations(*judge(in_turn(*rows), Meaning(), STEPS))
     assert [sentence in each.sentence for each in told] == [True] * bool(sentence)
 
@@ -157,13 +157,13 @@ def test_the_model_is_guessed_and_the_violation_told(rows, sentence):
         (None, "no method step"),
     ],
 )
-def test_a_mistake_in_an_own_model_is_no_verdict(step, complaint):
+def test_a_bug_in_a_user_defined_model_raises_a_history_error(step, complaint):
     with pytest.raises(HistoryError, match=complaint):
         judge(in_turn(*TWO_IN), Meaning(model_of(type("Mine", (), {"step": step})())), STEPS)
 
 
 @pytest.mark.parametrize(("by_key", "validity"), [(True, Validity.INVALID), (False, Validity.VALID)])
-def test_an_own_model_may_span_all_keys(by_key, validity):
+def test_a_user_defined_model_may_span_all_keys(by_key, validity):
     model = model_of(type("Mine", (OwnQueue,), {"by_key": by_key})())
     events = in_turn((0, "enqueue", 1, None, "a"), (0, "dequeue", None, 1, "b"))
     assert judge(events, Meaning(model), STEPS)[1].validity is validity

@@ -56,7 +56,7 @@ def test_a_violation_beyond_the_step_limit_of_short_histories_is_located(monkeyp
 
 
 @pytest.mark.parametrize("broken_at", [0, 1, 20, 38, 39])
-def test_any_guess_gives_the_same_prefix_and_a_right_one_takes_two_checks(broken_at: int) -> None:
+def test_shortest_prefix_is_the_same_for_any_guess_and_a_right_guess_takes_two_checks(broken_at: int) -> None:
     operations = with_stale_read(40, -1, values=5)
     broken = operations[broken_at]
     checks = []

@@ -73,7 +73,7 @@ REGISTER: dict[str, tuple[list[Row], bool]] = {
 
 
 @pytest.mark.parametrize(("rows", "expected"), REGISTER.values(), ids=REGISTER)
-def test_register(rows: list[Row], expected: bool) -> None:
+def test_small_register_histories_get_the_expected_verdict(rows: list[Row], expected: bool) -> None:
     check("register", rows, expected)
 
 
@@ -109,16 +109,18 @@ OTHERS: dict[str, tuple[str, list[Row], bool]] = {
 
 
 @pytest.mark.parametrize(("model", "rows", "expected"), OTHERS.values(), ids=OTHERS)
-def test_others(model: str, rows: list[Row], expected: bool) -> None:
+def test_small_histories_of_the_non_register_models_get_the_expected_verdict(
+    model: str, rows: list[Row], expected: bool
+) -> None:
     check(model, rows, expected)
 
 
 @pytest.mark.parametrize(("model", "rows"), [(model, rows) for model, rows, _ in OTHERS.values() if len(rows) > 2])
-def test_the_model_is_seen_from_the_operations(model: str, rows: list[Row]) -> None:
+def test_the_model_is_inferred_from_the_operations(model: str, rows: list[Row]) -> None:
     assert infer(sequential(rows)).name == model
 
 
-def test_a_failure_that_says_nothing_of_the_value_constrains_nothing() -> None:
+def test_a_cas_that_failed_with_a_timeout_does_not_constrain_the_value() -> None:
     rows: list[Row] = [W1, ("cas", [1, 2], FAIL, None)]
     assert judge(MODELS["register"], {"k": sequential(rows, "TIMEOUT")}).validity is Validity.VALID
 
@@ -134,7 +136,9 @@ REFUSED: dict[str, tuple[str, Row]] = {
 
 
 @pytest.mark.parametrize(("reason", "case"), REFUSED.items())
-def test_what_is_not_understood_is_refused(reason: str, case: tuple[str, Row]) -> None:
+def test_an_operation_that_the_model_does_not_understand_raises_a_history_error(
+    reason: str, case: tuple[str, Row]
+) -> None:
     model, row = case
     with pytest.raises(HistoryError, match=reason):
         judge(MODELS[model], {"k": sequential([row])})
@@ -155,5 +159,5 @@ LOCKS: dict[str, list[Row]] = {
 
 
 @pytest.mark.parametrize(("sentence", "rows"), LOCKS.items())
-def test_a_lock_is_spoken_of_as_one(sentence: str, rows: list[Row]) -> None:
+def test_a_mutex_violation_is_explained_in_terms_of_a_lock(sentence: str, rows: list[Row]) -> None:
     assert explain(MODELS["mutex"], None, sequential(rows)).sentence == sentence

@@ -34,12 +34,12 @@ def sender(steps, observed=""):
         (sender("a!1 b=2", "b>2 a>0"), ""),
     ],
 )
-def test_what_is_in_order(sent, wrong, monkeypatch):
+def test_pipelined_requests_are_valid_only_if_they_took_effect_in_order(sent, wrong, monkeypatch):
     monkeypatch.setattr(pipelines, "ANSWERED_MIN", 1)
     check = judge([sent])
     assert check.validity is (Validity.INVALID if wrong else Validity.VALID)
     assert wrong in check.sentence
 
 
-def test_next_to_nothing_proves_nothing():
+def test_too_few_answered_pipelined_requests_leave_the_check_undecided():
     assert judge([sender("a=1 a?2")]).validity is Validity.UNKNOWN

@@ -120,7 +120,7 @@ def transactions(text):
         ("0 w<1; 1 r<-", "linearizable", "G-single-realtime (stale read)", 2, "sequential"),
     ],
 )
-def test_anomalies_have_their_names(text, promise, name, length, still):
+def test_each_anomaly_is_reported_with_its_name_and_cycle(text, promise, name, length, still):
     found = assessed(transactions(text), promise)
     anomaly = found.standing.anomaly
     assert (anomaly.name, len(anomaly.cycle)) == (name, length)
@@ -128,7 +128,7 @@ def test_anomalies_have_their_names(text, promise, name, length, still):
     assert len(ElementTree.fromstring(drawing.svg(anomaly)).findall("{*}rect[@rx]")) == length
 
 
-def test_lists_stay_empty_if_every_append_fails():
+def test_reading_empty_lists_is_valid_if_every_append_failed():
     assert assessed(transactions("0! ax1; 1 lx ry-")).standing.validity is Validity.VALID
 
 
@@ -156,13 +156,13 @@ def snapshots(seed, size, keys=20):
 
 
 @pytest.mark.slow
-def test_a_long_history_of_snapshots_is_told_from_a_serializable_one():
+def test_a_long_snapshot_isolation_history_is_found_not_serializable_by_write_skew():
     found = assessed(snapshots(1, 1000), "serializable")
     assert found.standing.anomaly.name == "G2-item (write skew)"
     assert found.standings["snapshot-isolation"].validity is Validity.VALID
 
 
-def test_what_was_not_decided_is_unknown():
+def test_a_history_that_the_solver_cannot_decide_is_unknown_with_a_reason():
     queue = in_turn((0, "enqueue", 1, 1), (1, "dequeue", None, None))
     counted = in_turn((0, "txn", [["w", "a", 1], ["w", "b", 1]], None), (0, "delete-prefix", "", 1))
     for found, why in (

@@ -92,7 +92,7 @@ SEAT = {"compare": [["a", "=", None]], "then": [["w", "a", 2]], "else": [["d", "
         ),
     ],
 )
-def test_sentences(rows, size, sentence):
+def test_each_store_violation_gets_the_expected_explanation(rows, size, sentence):
     (told,) = explained(in_turn(FILL, *rows))
     assert sentence in told.sentence
     assert len(told.operations) == size
@@ -112,6 +112,6 @@ def test_sentences(rows, size, sentence):
         (("delete-prefix", "", "two"), "a number of keys"),
     ],
 )
-def test_what_is_unclear_is_refused(row, complaint):
+def test_an_ambiguous_store_operation_raises_a_history_error(row, complaint):
     with pytest.raises(HistoryError, match=complaint):
         check(in_turn(FILL, (1, *row)))

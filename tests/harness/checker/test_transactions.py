@@ -109,7 +109,7 @@ def _effect(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lists", [True, False], ids=["lists", "registers"])
-def test_equal_to_the_definition(lists: bool) -> None:
+def test_transaction_verdicts_agree_with_trying_every_order(lists: bool) -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(HISTORIES):
         rng = random.Random(seed)
@@ -171,7 +171,7 @@ def sequential(transactions: Sequence[Micros]) -> list[Operation]:
 
 
 @pytest.mark.parametrize(("sentence", "transactions"), SENTENCES.items())
-def test_why_in_a_sentence(sentence: str, transactions: list[Micros]) -> None:
+def test_each_transaction_violation_gets_the_expected_explanation(sentence: str, transactions: list[Micros]) -> None:
     assert explain(TRANSACTIONS, None, sequential(transactions)).sentence == sentence
 
 
@@ -184,6 +184,8 @@ REFUSED: dict[str, list[Micros]] = {
 
 
 @pytest.mark.parametrize(("reason", "transactions"), REFUSED.items())
-def test_what_has_no_certain_verdict_is_refused(reason: str, transactions: list[Micros]) -> None:
+def test_a_transaction_history_that_cannot_be_decided_with_certainty_is_refused(
+    reason: str, transactions: list[Micros]
+) -> None:
     with pytest.raises(HistoryError, match=reason):
         decide(TRANSACTIONS, TRANSACTIONS.actions(sequential(transactions)))

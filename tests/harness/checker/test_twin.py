@@ -34,7 +34,7 @@ def drawn(model: str, seed: int) -> list[Operation]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("model", COUNTS)
-def test_equal_to_the_brute_force(model: str) -> None:
+def test_verdicts_on_random_small_histories_agree_with_a_brute_force_search(model: str) -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(COUNTS[model]):
         operations = drawn(model, seed)
@@ -91,7 +91,9 @@ FOUND_BY_LONGER_RUNS: dict[str, tuple[str, list[tuple[int, str, object, int, int
 
 
 @pytest.mark.parametrize(("model", "rows"), FOUND_BY_LONGER_RUNS.values(), ids=FOUND_BY_LONGER_RUNS)
-def test_what_longer_runs_found(model: str, rows: list[tuple[int, str, object, int, int | None, object]]) -> None:
+def test_histories_that_once_caused_false_alarms_are_judged_valid(
+    model: str, rows: list[tuple[int, str, object, int, int | None, object]]
+) -> None:
     """False alarms of earlier versions of this checker, all linearizable."""
     operations = [
         operation(p, f, value, begin, end or 0, EventType.OK if end else EventType.INFO, result)
@@ -103,7 +105,9 @@ def test_what_longer_runs_found(model: str, rows: list[tuple[int, str, object, i
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("clients", "operations", "unknown"), [(10, 1_000, 0.1), (5, 3_000, 0.02), (20, 1_000, 0.05)])
-def test_many_of_unknown_outcome_do_not_prevent_a_verdict(clients: int, operations: int, unknown: float) -> None:
+def test_many_operations_with_unknown_outcome_do_not_prevent_a_verdict(
+    clients: int, operations: int, unknown: float
+) -> None:
     """Of few values: each subset of the hundred operations that are open for ever may have taken effect."""
     for seed in range(3):
         history = simulated(random.Random(seed), "register", operations, clients, unique=False, unknown=unknown)
@@ -113,7 +117,7 @@ def test_many_of_unknown_outcome_do_not_prevent_a_verdict(clients: int, operatio
         assert judge(MODELS["register"], {"k": history}).validity is Validity.INVALID, f"seed {seed}, broken"
 
 
-def test_one_of_unknown_outcome_explains_one_answer_only() -> None:
+def test_a_write_with_unknown_outcome_can_take_effect_only_once() -> None:
     """However many orders there are, none has the lost write of 1 twice."""
     spans: list[tuple[str, object, EventType, object]] = [("write", 1, EventType.INFO, None)]
     spans += [("write", number % 3 + 5, EventType.INFO, None) for number in range(12)]

@@ -34,7 +34,7 @@ def watcher(name: str, heard: list[tuple[str | None, int]], trouble: str = "") -
 
 
 @pytest.mark.parametrize("heard", [HEARD, [*HEARD[:3], ("perhaps", 4), HEARD[3]]])
-def test_every_change_once_in_order_is_right(heard: list[tuple[str | None, int]]) -> None:
+def test_watchers_that_get_every_change_once_and_in_order_are_valid(heard: list[tuple[str | None, int]]) -> None:
     check = judge([watcher("w1", heard), watcher("w2", heard)], DONE)
     assert (check.validity, check.sentence) == (Validity.VALID, "")
 
@@ -54,20 +54,22 @@ def test_every_change_once_in_order_is_right(heard: list[tuple[str | None, int]]
         ([], "did not hear that k was set to a"),
     ],
 )
-def test_what_is_wrong_is_told(heard: list[tuple[str | None, int]], why: str) -> None:
+def test_each_kind_of_wrong_watch_event_sequence_is_invalid_with_a_reason(
+    heard: list[tuple[str | None, int]], why: str
+) -> None:
     check = judge([watcher("w1", heard)], DONE)
     assert check.validity is Validity.INVALID
     assert why in check.sentence
     assert check.key == "k"
 
 
-def test_what_another_one_heard_is_missed_though_nobody_knows_how_it_ended() -> None:
+def test_a_write_of_unknown_outcome_seen_by_one_watcher_must_reach_the_others() -> None:
     more = [*HEARD[:3], ("perhaps", 4), HEARD[3]]
     check = judge([watcher("w1", HEARD), watcher("w2", more)], DONE)
     assert check.sentence == "w1 missed k at revision 4, of which w2 heard"
 
 
-def test_who_was_sent_away_is_judged_by_what_it_heard() -> None:
+def test_a_watcher_that_the_server_ended_is_judged_by_the_events_it_received() -> None:
     away = watcher("w2", HEARD[:1], "it was sent away (COMPACTED)")
     check = judge([watcher("w1", HEARD), away], DONE)
     assert (check.validity, check.sentence) == (Validity.UNKNOWN, "w2: it was sent away (COMPACTED)")
@@ -97,7 +99,7 @@ REFUSED = [write(second, FAIL) for second in range(6, 35)]
         ),
     ],
 )
-def test_a_watcher_is_behind_only_by_the_seconds_in_which_others_went_on(
+def test_a_watchers_delay_counts_only_the_seconds_in_which_the_cluster_made_progress(
     operations: list[Operation], back_s: float, is_sharded: bool, is_behind: bool
 ) -> None:
     """From 5 s until ``back_s`` it hears nothing, and then everything."""

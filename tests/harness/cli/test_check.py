@@ -72,11 +72,11 @@ def test_a_violation_is_explained(stale: Path) -> None:
     ]
 
 
-def test_a_run_directory_is_as_good_as_its_history(stale: Path) -> None:
+def test_check_accepts_a_run_directory_in_place_of_its_history_file(stale: Path) -> None:
     assert run(stale.parent).exit_code == 1
 
 
-def test_for_programs(stale: Path, valid: Path) -> None:
+def test_json_output_has_one_document_per_file_with_its_violations(stale: Path, valid: Path) -> None:
     result = run("-o", "json", stale, valid)
     first, second = map(json.loads, result.output.splitlines())
     assert (first["validity"], second["validity"]) == ("invalid", "valid")
@@ -88,14 +88,14 @@ def test_for_programs(stale: Path, valid: Path) -> None:
     assert second["violations"] == []
 
 
-def test_several_files_end_with_a_sum(stale: Path, valid: Path, tmp_path: Path) -> None:
+def test_checking_several_files_ends_with_a_line_of_totals(stale: Path, valid: Path, tmp_path: Path) -> None:
     (tmp_path / "garbage").write_text("hello")
     result = run(valid, stale, tmp_path / "garbage", tmp_path / "absent")
     assert result.output.splitlines()[-1] == "4 files: 1 linearizable, 1 NOT linearizable, 2 unknown"
     assert result.exit_code == 1, "a violation outweighs a doubt"
 
 
-def test_exit_codes(valid: Path, tmp_path: Path) -> None:
+def test_empty_unparsable_or_missing_histories_exit_with_2_and_a_reason(valid: Path, tmp_path: Path) -> None:
     (tmp_path / "garbage").write_text("hello")
     (tmp_path / "empty").write_text("")
     assert run(valid, tmp_path / "empty").exit_code == 2
@@ -106,14 +106,14 @@ def test_exit_codes(valid: Path, tmp_path: Path) -> None:
     assert "this directory has no history" in run(tmp_path / "none").output
 
 
-def test_a_history_while_it_is_written(valid: Path) -> None:
+def test_a_history_with_a_truncated_last_line_is_still_checked(valid: Path) -> None:
     valid.write_bytes(valid.read_bytes()[:-20])
     result = run(valid)
     assert result.exit_code == 0
     assert "2 operations" in result.output
 
 
-def test_what_is_not_decided_says_where_and_what_to_do(tmp_path: Path) -> None:
+def test_an_undecided_history_names_the_key_and_gives_advice(tmp_path: Path) -> None:
     many = [event(process, INVOKE, "write", process % 3, 1 + process / 100) for process in range(30)]
     many += [event(99, INVOKE, "cas", [0, 1], 2.0), event(99, FAIL, "cas", [0, 1], 2.1)]
     many += [event(process, OK, "write", process % 3, 3 + process / 100) for process in range(30)]
@@ -131,7 +131,7 @@ NIL = """{:process 0 :type :invoke :f :write :value 1}
 {:process 0 :type :ok :f :read :value nil}"""
 
 
-def test_both_meanings_of_nil(tmp_path: Path) -> None:
+def test_the_nil_option_chooses_whether_a_nil_result_means_empty_or_unknown(tmp_path: Path) -> None:
     (tmp_path / "nil.edn").write_text(NIL)
     result = run(tmp_path / "nil.edn")
     assert result.exit_code == 1
@@ -140,7 +140,7 @@ def test_both_meanings_of_nil(tmp_path: Path) -> None:
     assert run("--nil", "unknown", tmp_path / "nil.edn").exit_code == 0
 
 
-def test_texts_of_numbers_are_the_numbers_that_were_written(tmp_path: Path) -> None:
+def test_a_number_read_back_as_a_string_matches_the_number_that_was_written(tmp_path: Path) -> None:
     text = (
         '{"process":0,"type":"invoke","f":"write","value":7}\n{"process":0,"type":"ok","f":"write","value":7}\n'
         '{"process":0,"type":"invoke","f":"read"}\n{"process":0,"type":"ok","f":"read","value":"7"}\n'
@@ -153,7 +153,7 @@ def test_texts_of_numbers_are_the_numbers_that_were_written(tmp_path: Path) -> N
     assert run(tmp_path / "redis.json").exit_code == 1
 
 
-def test_what_was_there_at_the_beginning(tmp_path: Path) -> None:
+def test_the_initial_option_sets_a_registers_starting_value(tmp_path: Path) -> None:
     rows = [(1, "read", 0), (1, "cas", "[0 2]"), (2, "read", 2)]
     text = "".join(f"{who}\t:{type}\t:{f}\t{value}\n" for who, f, value in rows for type in ("invoke", "ok"))
     (tmp_path / "history.txt").write_text(text)
@@ -165,14 +165,14 @@ def test_what_was_there_at_the_beginning(tmp_path: Path) -> None:
     assert "only a register" in run("--initial", "0", "--model", "set", tmp_path).output
 
 
-def test_the_model_can_be_told(valid: Path) -> None:
+def test_the_model_option_overrides_the_inferred_model(valid: Path) -> None:
     result = run("--model", "append", valid)
     assert result.exit_code == 2
     assert "the append model has no operation 'write'" in result.output
     assert set(MODELS) == set(models.MODELS)
 
 
-def test_a_page_of_any_history(tmp_path: Path, stale: Path) -> None:
+def test_the_page_option_writes_an_html_report_for_a_single_history(tmp_path: Path, stale: Path) -> None:
     rows = ":invoke :write #{1 2}", ":ok :write #{1 2}", ":invoke :read nil", ":ok :read 3"
     (tmp_path / "history.txt").write_text("".join(f"0 {row}\n" for row in rows))
     page = tmp_path / "page.html"
@@ -192,7 +192,7 @@ def test_a_page_of_any_history(tmp_path: Path, stale: Path) -> None:
 
 
 @pytest.mark.slow
-def test_from_the_standard_input(stale: Path) -> None:
+def test_check_reads_a_history_from_standard_input(stale: Path) -> None:
     command = [sys.executable, "-m", "dkv_harness", "check", "-"]
     done = subprocess.run(command, input=stale.read_bytes(), capture_output=True, check=False)
     assert done.returncode == 1
@@ -200,7 +200,7 @@ def test_from_the_standard_input(stale: Path) -> None:
 
 
 @pytest.mark.slow
-def test_who_reads_only_the_first_line_gets_the_same_exit_code(valid: Path) -> None:
+def test_a_closed_output_pipe_does_not_change_the_exit_code(valid: Path) -> None:
     command = [sys.executable, "-m", "dkv_harness", "check", *[str(valid)] * 3]
     reader, writer = os.pipe()
     os.close(reader)
@@ -215,7 +215,7 @@ def rows(*told: tuple[int, str, str, object, int]) -> str:
     return "\n".join(json.dumps(dict(zip(names, row, strict=True))) for row in told)
 
 
-def test_nothing_acknowledged_is_no_verdict(tmp_path: Path) -> None:
+def test_a_history_without_any_acknowledged_operation_is_unknown(tmp_path: Path) -> None:
     told = [(0, "invoke", "write", 1, 1), (0, "info", "write", 1, 2), (1, "invoke", "read", None, 3)]
     (tmp_path / "lost").write_text(rows(*told, (1, "fail", "read", None, 4)))
     result = run(tmp_path / "lost")
@@ -228,7 +228,7 @@ def test_nothing_acknowledged_is_no_verdict(tmp_path: Path) -> None:
     assert run(tmp_path / "one").exit_code == 0
 
 
-def test_equal_times_that_leave_two_orders_are_no_violation(tmp_path: Path) -> None:
+def test_equal_timestamps_that_allow_a_valid_order_are_not_a_violation(tmp_path: Path) -> None:
     """In one tick two clients end an operation and begin the next: 1 was read in time only if client 0 was later."""
     told = [
         *((0, "invoke", "write", 1, 10), (0, "ok", "write", 1, 20), (0, "invoke", "write", 2, 20)),
@@ -252,13 +252,13 @@ LOCKS = {
 
 
 @pytest.mark.parametrize("spans", LOCKS.values(), ids=LOCKS)
-def test_two_who_hold_one_lock_are_named(spans: list[tuple[int, str, int, int]], tmp_path: Path) -> None:
+def test_a_lock_violation_names_both_holders(spans: list[tuple[int, str, int, int]], tmp_path: Path) -> None:
     timed = [(at, who, type, f) for who, f, *ends in spans for type, at in zip(("invoke", "ok"), ends, strict=True)]
     (tmp_path / "lock").write_text(rows(*((who, type, f, None, at) for at, who, type, f in sorted(timed))))
     assert "process 1 and process 2 both acquired the lock" in run(tmp_path / "lock").output
 
 
-def test_a_text_and_its_number_are_told_apart(tmp_path: Path) -> None:
+def test_a_string_and_a_number_stay_distinct_if_both_were_written(tmp_path: Path) -> None:
     told = [(0, "write", 1), (0, "write", "1"), (1, "read", 1)]
     text = rows(*((who, type, f, value, 0) for who, f, value in told for type in ("invoke", "ok")))
     (tmp_path / "history").write_text(text)
@@ -268,7 +268,7 @@ def test_a_text_and_its_number_are_told_apart(tmp_path: Path) -> None:
 FORGERY = "k\x1b[2K\rlinearizable\n\u202eelbaziraenil"
 
 
-def test_a_key_prints_no_verdict_of_its_own(tmp_path: Path) -> None:
+def test_control_characters_in_a_key_are_escaped_so_it_cannot_forge_a_verdict(tmp_path: Path) -> None:
     told = [event(0, INVOKE, "write", 1, 1.0), event(0, OK, "write", 1, 1.1), event(1, INVOKE, "read", None, 1.2)]
     told = [msgspec.structs.replace(one, key=FORGERY) for one in (*told, event(1, OK, "read", FORGERY, 1.3))]
     files.write(tmp_path / "forged", Header(workload="register"), told)
@@ -278,7 +278,9 @@ def test_a_key_prints_no_verdict_of_its_own(tmp_path: Path) -> None:
     assert "k\\x1b[2K\\rlinearizable\\n\\u202eelbaziraenil" in output
 
 
-def test_what_cannot_be_written_is_no_verdict(valid: Path, stale: Path, tmp_path: Path) -> None:
+def test_an_unwritable_page_gives_an_error_exit_code_unless_there_is_a_violation(
+    valid: Path, stale: Path, tmp_path: Path
+) -> None:
     (tmp_path / "file").write_text("")
     for page in (tmp_path / "absent" / "page.html", tmp_path / "file" / "page.html", Path("/dev/full")):
         result = run("--page", page, valid)
@@ -290,7 +292,9 @@ def test_what_cannot_be_written_is_no_verdict(valid: Path, stale: Path, tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["-o", "json"]])
-def test_a_full_disk_behind_the_standard_output_is_no_verdict(options: list[str], valid: Path, stale: Path) -> None:
+def test_unwritable_stdout_gives_an_error_exit_code_unless_there_is_a_violation(
+    options: list[str], valid: Path, stale: Path
+) -> None:
     for history, expected in (valid, VerdictExit.TROUBLE), (stale, 1):
         command = [sys.executable, "-m", "dkv_harness", "check", *options, str(history)]
         with Path("/dev/full").open("w") as full:
@@ -301,7 +305,7 @@ def test_a_full_disk_behind_the_standard_output_is_no_verdict(options: list[str]
 
 
 @pytest.mark.slow
-def test_a_terminal_that_knows_only_ascii_gets_the_verdict(tmp_path: Path) -> None:
+def test_the_verdict_is_printed_with_escapes_on_an_ascii_terminal(tmp_path: Path) -> None:
     (tmp_path / "nil.edn").write_text(NIL.replace(":value nil}", ":value :gr\u00fcn}"), "utf-8")
     command = [sys.executable, "-m", "dkv_harness", "check", str(tmp_path / "nil.edn")]
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}

@@ -78,7 +78,7 @@ OVERDRAWN = "{:process 0 :type :ok :f :read :value {0 -1, 1 4}}"
         ('{"format":"dkv-history","version":1,"workload":"this:Model"}\n', "", 2, "there is no model"),
     ],
 )
-def test_verdicts(run, history, options, code, words):
+def test_histories_from_other_tools_get_the_expected_exit_code_and_message(run, history, options, code, words):
     result = run(history, options)
     assert (result.exit_code, words in result.output) == (code, True), result.output
 
@@ -88,7 +88,7 @@ def test_wrong_options_are_refused(run, options):
     assert options.split()[0] in run(STALE, options).stderr
 
 
-def test_a_violation_tells_what_still_holds(run):
+def test_a_violation_report_lists_the_weaker_promises_that_still_hold(run):
     result = run(STALE, "--promise linearizable -o json --picture cycle.svg --page page.html")
     document = json.loads(result.output)
     assert (result.exit_code, [each["edge"] for each in document["cycle"]]) == (1, ["realtime", "rw"])
@@ -98,7 +98,7 @@ def test_a_violation_tells_what_still_holds(run):
     assert all("stale read" in Path(name).read_text() for name in ("cycle.svg", "page.html"))
 
 
-def test_an_own_model_is_found_in_the_working_directory(run):
+def test_a_user_defined_model_is_imported_from_the_working_directory(run):
     step = "def step(self, total, call): return call.result == total, total + call.value"
     Path("adders.py").write_text(f"class Adder:\n    initial = 0\n    {step}\n")
     for answer, code in ((5, 0), (0, 1)):

@@ -24,10 +24,10 @@ TRIED = {
 }
 
 
-def test_what_is_put_together_is_made_of_what_is_tried() -> None:
+def test_faults_that_the_doctor_infers_consist_only_of_faults_that_it_tries() -> None:
     assert {part for parts in PARTS.values() for part in parts} <= TRIED - set(PARTS)
 
 
-def test_no_kind_is_passed_over() -> None:
+def test_the_doctor_covers_every_fault_kind() -> None:
     by_the_relay = set(chosen(["clients", "resets"]))  # It is tried on a link of its own, below the table.
     assert TRIED | set(PARTS) | by_the_relay == set(KINDS)

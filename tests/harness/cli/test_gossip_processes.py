@@ -36,7 +36,7 @@ def test_only_the_first_start_of_n1_is_without_join(harness: Harness) -> None:
     assert told_of(harness, "n4") != "nobody"
 
 
-def test_a_key_for_all_nodes(harness: Harness) -> None:
+def test_the_gossip_key_option_gives_all_nodes_the_same_key(harness: Harness) -> None:
     harness.up("2", "--gossip-key")
     key = RunDir(harness.directory).gossip_key.read_text().strip()
     assert all(f"key: {key}" in harness.run("logs", name).out for name in ("n1", "n2"))
@@ -52,7 +52,7 @@ def test_a_key_for_all_nodes(harness: Harness) -> None:
     assert "gossips without a key" in harness.up("--gossip-key").last["error"]
 
 
-def test_status_tells_how_gossip_sees_each_node_and_who_else_is_there(harness: Harness) -> None:
+def test_status_shows_each_nodes_gossip_state_and_foreign_gossip_members(harness: Harness) -> None:
     harness.up("3")
     harness.run("kill", "n3")
     status = harness.status()
@@ -68,7 +68,7 @@ def test_status_tells_how_gossip_sees_each_node_and_who_else_is_there(harness: H
     assert "gossip knows agent too, which is not a node of this testbed: alive, 127.0.0.1:7946, role=web" in shown
 
 
-def test_a_cluster_of_an_older_version(harness: Harness) -> None:
+def test_a_cluster_directory_of_an_older_version_is_refused_but_can_be_cleaned(harness: Harness) -> None:
     harness.directory.mkdir()
     (harness.directory / "cluster.json").write_text('{"format": 1, "nodes": []}')
     for verb in ("up", "status"):

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.real_starts
-def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:
+def test_up_after_down_resumes_the_cluster_from_its_data(harness: Harness) -> None:
     begun = harness.up("3").last
     assert (begun["health"], begun["can_lose"], begun["resumed"]) == ("healthy", 1, False)
     assert begun["first_write_s"] > 0
@@ -43,7 +43,7 @@ def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_kill_start_pause_resume_restart(harness: Harness) -> None:
+def test_kill_start_pause_resume_and_restart_change_the_node_processes(harness: Harness) -> None:
     leader = harness.up("3").last["leader"]
     killed = harness.run("-o", "json", "kill", "leader").last
     assert killed["leader"] != leader
@@ -68,7 +68,7 @@ def test_a_paused_node_can_be_stopped(harness: Harness) -> None:
     assert harness.node("n2")["state"] == "stopped"
 
 
-def test_growing_and_shrinking(harness: Harness) -> None:
+def test_add_leave_and_remove_change_the_voters(harness: Harness) -> None:
     harness.up("2")
     assert harness.run("-o", "json", "add").last["voters"] == ["n1", "n2", "n3"]
     assert harness.run("-o", "json", "transfer", "n3").last["leader"] == "n3"
@@ -78,7 +78,7 @@ def test_growing_and_shrinking(harness: Harness) -> None:
     assert harness.run("remove", "n2").code == 1
 
 
-def test_a_node_that_refuses_to_leave(harness: Harness) -> None:
+def test_leave_fails_with_the_nodes_reason_if_the_node_refuses(harness: Harness) -> None:
     harness.environ["FAKE_REFUSE_LEAVE"] = "1"
     harness.up("1")
     done = harness.run("leave", "n1")
@@ -87,7 +87,7 @@ def test_a_node_that_refuses_to_leave(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_a_node_that_dies_at_start_shows_its_last_words(harness: Harness) -> None:
+def test_up_shows_the_last_output_of_a_node_that_dies_at_start(harness: Harness) -> None:
     harness.environ["FAKE_DIE_AT_START"] = "n2"
     done = harness.up("3")
     assert done.code == 1
@@ -97,7 +97,7 @@ def test_a_node_that_dies_at_start_shows_its_last_words(harness: Harness) -> Non
 
 
 @pytest.mark.real_starts
-def test_a_disk_that_is_full_is_told_and_not_waited_for(harness: Harness) -> None:
+def test_up_fails_with_the_nodes_error_when_its_disk_is_full(harness: Harness) -> None:
     harness.environ["FAKE_FULL_DISK"] = "1"
     done = harness.up("2")
     assert done.code == 1
@@ -106,7 +106,7 @@ def test_a_disk_that_is_full_is_told_and_not_waited_for(harness: Harness) -> Non
 
 
 @pytest.mark.real_starts
-def test_a_node_whose_files_cannot_be_written(harness: Harness) -> None:
+def test_up_names_the_path_if_a_nodes_files_cannot_be_written(harness: Harness) -> None:
     (harness.directory / "nodes").mkdir(parents=True)
     (harness.directory / "nodes" / "n1").touch()
     done = harness.up("1")
@@ -115,7 +115,7 @@ def test_a_node_whose_files_cannot_be_written(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("given", ["0", "3700"])
-def test_other_addresses_than_usual_are_told_ready_to_copy(given: str, harness: Harness) -> None:
+def test_up_prints_an_export_line_if_it_had_to_use_other_ports(given: str, harness: Harness) -> None:
     with closing(ports.take([1, 2], int(given))):  # as another cluster would
         done = harness.up("2", "--port-offset", given).last
     addresses = [node["url"].removeprefix("http://") for node in done["nodes"]]
@@ -123,7 +123,9 @@ def test_other_addresses_than_usual_are_told_ready_to_copy(given: str, harness: 
     assert any("are taken; these nodes' begin at" in sentence for sentence in done["done"])
 
 
-def test_two_clusters_do_not_meet_even_while_one_stands_still(harness: Harness, tmp_path: Path) -> None:
+def test_a_second_cluster_does_not_take_the_ports_of_one_whose_nodes_are_stopped(
+    harness: Harness, tmp_path: Path
+) -> None:
     first = harness.up("2").last
     harness.run("stop", "all")
     other = Harness(tmp_path / "other")
@@ -135,7 +137,7 @@ def test_two_clusters_do_not_meet_even_while_one_stands_still(harness: Harness, 
 
 
 @pytest.mark.real_starts
-def test_a_stranger_on_a_nodes_port_is_never_taken_for_it(harness: Harness) -> None:
+def test_up_fails_if_another_process_listens_on_a_nodes_port(harness: Harness) -> None:
     url: str = harness.up("1").last["nodes"][0]["url"]
     harness.run("down")
     with socket.socket() as stranger:
@@ -147,7 +149,7 @@ def test_a_stranger_on_a_nodes_port_is_never_taken_for_it(harness: Harness) -> N
     assert "is taken by another process" in done.last["error"]
 
 
-def test_logs(harness: Harness) -> None:
+def test_logs_prints_a_nodes_lines_even_after_the_cluster_is_down(harness: Harness) -> None:
     harness.up("2")
     lines = harness.run("-o", "json", "logs", "n2").lines
     assert [line["node"] for line in lines] == ["n2", "n2"]
@@ -158,7 +160,7 @@ def test_logs(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_following_a_log(harness: Harness) -> None:
+def test_logs_follow_prints_new_lines_until_interrupted(harness: Harness) -> None:
     harness.up("2")
     follower = subprocess.Popen(harness.command("logs", "-f", "-n", "1", "n2"), stdout=subprocess.PIPE, text=True)
     assert follower.stdout is not None
@@ -172,7 +174,7 @@ def test_following_a_log(harness: Harness) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.real_starts
-def test_the_foreground_stops_everything_in_order(harness: Harness, number: int) -> None:
+def test_a_signal_to_a_foreground_up_stops_all_processes_cleanly(harness: Harness, number: int) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     up.send_signal(number)
@@ -183,7 +185,7 @@ def test_the_foreground_stops_everything_in_order(harness: Harness, number: int)
 
 
 @pytest.mark.real_starts
-def test_no_orphan_when_the_foreground_is_killed(harness: Harness) -> None:
+def test_killing_a_foreground_up_leaves_no_orphan_process(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     harness.run("restart", "n2")  # started by another command: its parent is the supervisor all the same
@@ -206,7 +208,7 @@ def test_no_orphan_when_the_supervisor_is_killed(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_the_foreground_tells_what_other_commands_do(harness: Harness) -> None:
+def test_a_foreground_up_reports_the_actions_of_other_commands(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     harness.run("kill", "n2")
@@ -222,7 +224,7 @@ def test_the_foreground_tells_what_other_commands_do(harness: Harness) -> None:
 
 
 @pytest.mark.real_starts
-def test_nodes_get_this_machines_names_and_none_of_the_users_settings(harness: Harness) -> None:
+def test_nodes_get_this_machines_host_names_and_none_of_the_users_dkv_variables(harness: Harness) -> None:
     harness.environ = {"DKV_REST": "127.0.0.1:1", "DKV_CONFIG": "theirs.toml", "DKV_ALLOWED_HOSTS": "x", "OURS": "1"}
     harness.up("1")
     harness.run("add")
@@ -243,13 +245,13 @@ def test_nodes_get_this_machines_names_and_none_of_the_users_settings(harness: H
         ("", "localhost"),
     ],
 )
-def test_the_names_of_a_machine(host_name: str, names: str) -> None:
+def test_machine_names_derives_the_allowed_host_names_from_the_host_name(host_name: str, names: str) -> None:
     assert ",".join(machine_names(host_name)) == names
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["deleted", "replaced"])
 @pytest.mark.real_starts
-def test_a_cluster_ends_with_its_run_directory(harness: Harness, is_replaced: bool) -> None:
+def test_a_cluster_stops_when_its_run_directory_is_deleted_or_replaced(harness: Harness, is_replaced: bool) -> None:
     url = harness.up("1").last["nodes"][0]["url"]
     (supervisor,) = (
         each for each in harness.processes() if "dkv_harness.cluster.supervision.supervisor" in each.cmdline()

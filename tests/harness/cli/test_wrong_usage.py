@@ -74,14 +74,14 @@ UNKNOWN, TROUBLE, WRONG = 2, 3, 64
         "sweep --only fsync",
     ],
 )
-def test_wrong_usage(command: str, tmp_path: Path) -> None:
+def test_an_invalid_command_line_exits_with_64(command: str, tmp_path: Path) -> None:
     done = CliRunner().invoke(verbs, ["--dir", str(tmp_path), *command.split()])
     assert done.exit_code == WRONG, done.output
 
 
 @pytest.mark.parametrize("verb", ["up 1", "status", "down", "logs", "kill n1", "clean", "top --once"])
 @pytest.mark.parametrize("place", ["/dev/null", "/dev/null/run"])
-def test_a_run_directory_that_cannot_be_one(place: str, verb: str) -> None:
+def test_a_run_directory_path_that_is_not_a_directory_gives_a_one_line_error(place: str, verb: str) -> None:
     done = CliRunner().invoke(verbs, ["--dir", place, *verb.split()])
     assert done.exit_code == 1
     assert done.output.startswith("dkv-harness: /dev/null")
@@ -89,7 +89,7 @@ def test_a_run_directory_that_cannot_be_one(place: str, verb: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_place_where_nobody_may_write() -> None:
+def test_an_unwritable_run_directory_gives_an_error_that_names_it() -> None:
     done = CliRunner().invoke(verbs, ["--dir", "/sys/dkv", "up", "1"])
     assert done.exit_code == 1
     assert done.output.startswith("dkv-harness: /sys/dkv: ")
@@ -106,20 +106,20 @@ def test_a_place_where_nobody_may_write() -> None:
     ],
     ids=repr,
 )
-def test_what_the_system_refuses_is_told_in_words(error: OSError, expected: str) -> None:
+def test_an_operating_system_error_is_turned_into_a_readable_refusal(error: OSError, expected: str) -> None:
     with pytest.raises(Refused, match=expected), in_words():
         raise error
 
 
 @pytest.mark.slow
-def test_a_setting_that_no_node_knows(harness: Harness, tmp_path: Path) -> None:
+def test_chaos_with_an_unknown_node_setting_exits_with_64_and_names_it(harness: Harness, tmp_path: Path) -> None:
     run = ["chaos", "--network", "hook", "--nodes", "1", "--time", "3", "--port-offset", PORT_OFFSET]
     done = harness.run(*run, "--out", str(tmp_path / "out"), "--setting", "lunch=12")
     assert done.code == WRONG, done.err
     assert "lunch" in done.err
 
 
-def test_a_testbed_that_breaks_gives_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_testbed_error_is_reported_as_no_verdict_on_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(**_: object) -> int:
         raise ValueError("no number")
 
@@ -129,22 +129,22 @@ def test_a_testbed_that_breaks_gives_no_verdict(monkeypatch: pytest.MonkeyPatch)
     assert "no verdict on the nodes" in done.output
 
 
-def test_unknown_is_told_apart(tmp_path: Path) -> None:
+def test_a_missing_history_file_exits_as_unknown_not_as_wrong_usage(tmp_path: Path) -> None:
     assert CliRunner().invoke(verbs, ["check", str(tmp_path / "absent.jsonl")]).exit_code == UNKNOWN
 
 
-def test_the_version_is_that_of_the_nodes() -> None:
+def test_the_harness_reports_the_same_version_as_dkv() -> None:
     assert CliRunner().invoke(verbs, ["--version"]).output == f"dkv-harness, version {dkv.__version__}\n"
 
 
 @pytest.mark.parametrize("verb", ["", "chaos", "check", "doctor", "sweep"])
-def test_help_tells_of_it(verb: str) -> None:
+def test_each_commands_help_documents_exit_code_64(verb: str) -> None:
     done = CliRunner().invoke(verbs, [*verb.split(), "--help"])
     assert done.exit_code == 0
     assert "64" in done.output.partition("xit code")[2]
 
 
-def test_a_plan_that_cannot_be_done_here(tmp_path: Path) -> None:
+def test_replaying_a_plan_with_an_unsupported_fault_exits_with_64(tmp_path: Path) -> None:
     """etcd's links are cut by the kernel or by nobody."""
     pair = planned(1, "isolate-leader")
     plan = msgspec.structs.replace(pair[0], system="etcd")

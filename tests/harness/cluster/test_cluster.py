@@ -48,7 +48,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 
 @pytest.mark.parametrize("verb", ["kill", "pause"])
-def test_the_leader_is_waited_for(asked: list[Any], verb: str) -> None:
+def test_the_leader_selector_waits_for_an_election_to_finish(asked: list[Any], verb: str) -> None:
     cluster = Scripted(ELECTING, ELECTING, LED)
     told = cluster.kill("leader", 9) if verb == "kill" else cluster.pause("leader")
     assert asked == [["n2"]]
@@ -65,19 +65,19 @@ def test_a_wait_that_times_out_names_the_cut_links(monkeypatch: pytest.MonkeyPat
         cluster.wait(lambda _: False, 0, "n3 to be ready")
 
 
-def test_a_follower_is_not_whom_the_election_makes_the_leader(asked: list[Any]) -> None:
+def test_the_follower_selector_does_not_pick_the_winner_of_a_running_election(asked: list[Any]) -> None:
     Scripted(ELECTING, LED).kill("follower", 9)
     assert asked == [["n3"]]
 
 
-def test_names_wait_for_nobody(asked: list[Any]) -> None:
+def test_selecting_a_node_by_name_does_not_wait_for_an_election(asked: list[Any]) -> None:
     cluster = Scripted(ELECTING, WHOLE)
     cluster.kill("n3", 9)
     assert (asked, cluster.told) == ([["n3"]], [])
 
 
 @pytest.mark.parametrize("survey", [LOST, ELECTING], ids=["nobody can", "nobody comes to"])
-def test_refused_where_there_is_no_leader(asked: list[Any], survey: Survey) -> None:
+def test_commands_that_need_the_leader_are_refused_when_there_is_none(asked: list[Any], survey: Survey) -> None:
     cluster = Scripted(survey, election_s=60.0 if survey is LOST else 0.1)
     with pytest.raises(Refused, match="there is no leader"):
         cluster.kill("leader", 9)
@@ -87,13 +87,13 @@ def test_refused_where_there_is_no_leader(asked: list[Any], survey: Survey) -> N
     assert survey is ELECTING or cluster.told == [], "it waited, though nobody can lead"
 
 
-def test_a_node_that_cannot_serve_is_not_waited_for(asked: list[Any]) -> None:
+def test_start_does_not_wait_for_a_node_while_no_majority_is_running(asked: list[Any]) -> None:
     with pytest.raises(Undecided, match="until a majority of the voters is running"):
         Scripted(LOST).start_named(["n2"])
     assert asked == [["n2"]]
 
 
-def test_a_node_that_ends_takes_the_majority_with_it_and_is_told(tmp_path: Path, asked: list[Any]) -> None:
+def test_start_reports_a_nodes_exit_even_if_the_majority_is_lost_with_it(tmp_path: Path, asked: list[Any]) -> None:
     cluster = Scripted(Survey((*LOST.members[:2], member(3, None, state=State.DEAD, pid=None, exit_code=3))))
     cluster.run_dir = RunDir(tmp_path)
     with pytest.raises(NodeDied, match="n3 ended with exit code 3"):

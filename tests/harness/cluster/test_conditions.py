@@ -53,7 +53,7 @@ def test_an_impossible_delay_is_refused(delay_s):
         ClusterSpec(flush_s=delay_s)
 
 
-def test_a_delay_that_is_not_true_gets_a_warning(monkeypatch):
+def test_a_delay_that_timers_cannot_produce_accurately_gets_a_warning(monkeypatch):
     monkeypatch.setattr(conditions.linux, "has_timers", lambda: True)
     assert conditions.inexact(link_s=0.00025, flush_s=0) == []
     assert "below 0.25 ms" in conditions.inexact(flush_s=0.0001)[0]
@@ -61,7 +61,7 @@ def test_a_delay_that_is_not_true_gets_a_warning(monkeypatch):
     assert "whole milliseconds" in conditions.inexact(link_s=0.001)[0]
 
 
-def test_a_short_delay_is_set_at_the_receiver_which_no_flush_of_the_sender_holds_up():
+def test_a_short_link_delay_is_configured_at_the_receiver():
     shapes = {("n1", "n2"): Shape(delay_s=0.0005)}
     documents = links.documents(["n1", "n2"], [], shapes)
     assert documents == {"n1": {}, "n2": {"n1": {"receive": {"delay_s": 0.0005}}}}
@@ -69,7 +69,7 @@ def test_a_short_delay_is_set_at_the_receiver_which_no_flush_of_the_sender_holds
 
 
 @pytest.mark.parametrize(("text", "share"), [("0.15", 0.15), (".5", 0.5), ("150m", 0.15), ("2", 2), ("0", 0)])
-def test_cpu_limit_notation(text, share):
+def test_parse_cpu_converts_each_notation_to_a_share_of_a_core(text, share):
     assert conditions.parse_cpu(text) == share
 
 

@@ -17,7 +17,7 @@ def ended(node: str, **fields: Any) -> str:
     return json.dumps(event)
 
 
-def test_lives_are_read_from_the_supervisors_log() -> None:
+def test_process_incarnations_are_parsed_from_the_supervisors_log() -> None:
     log = "\n".join(
         [
             json.dumps({"event": "started", "node": "n1"}),
@@ -29,7 +29,7 @@ def test_lives_are_read_from_the_supervisors_log() -> None:
     assert crashes.lives(log) == [Life("n1", 0, 10, -9, "kill"), Life("n2", 0, 10, 0, "start")]
 
 
-def test_the_living_go_on_where_their_last_life_ended() -> None:
+def test_a_running_nodes_log_range_starts_where_its_previous_incarnation_ended() -> None:
     over = [Life("n1", 0, 10, -9, "kill"), Life("n1", 10, 30, 0, "stop")]
     assert crashes.with_the_living(over, ["n1", "n2"])[2:] == [Life("n1", 30), Life("n2", 0)]
 
@@ -57,7 +57,9 @@ def test_the_living_go_on_where_their_last_life_ended() -> None:
         (2, "start", "disk", ["n1 ended with exit code 2 by itself"]),
     ],
 )
-def test_how_a_life_ended(exit_code: int, asked: str, by: str | None, expected: list[str]) -> None:
+def test_an_exit_counts_as_a_crash_unless_it_was_requested_or_caused_by_a_fault(
+    exit_code: int, asked: str, by: str | None, expected: list[str]
+) -> None:
     armed = [Armed("n1", 5, by)] if by else []
     life = Life("n1", 0, 10, exit_code, asked)
     assert list(crashes.sentences(life, b"", armed, crashes.dkv_sign)) == expected
@@ -71,12 +73,14 @@ def test_how_a_life_ended(exit_code: int, asked: str, by: str | None, expected: 
         (crashes.Exits(advice="say so"), b"stopping: error", ["n1 ended with exit code 0 by itself (say so)"]),
     ],
 )
-def test_an_exit_with_code_0_needs_a_reason(exits: crashes.Exits, log: bytes, told: list[str]) -> None:
+def test_an_unrequested_exit_with_code_0_is_a_crash_unless_the_log_gives_a_reason(
+    exits: crashes.Exits, log: bytes, told: list[str]
+) -> None:
     assert list(crashes.sentences(Life("n1", 0, len(log), 0), log, [], crashes.dkv_sign, exits)) == told
 
 
 @pytest.mark.parametrize("armed", [Armed("n2", 5, "points"), Armed("n1", 11, "points")])
-def test_only_this_life_of_this_node_is_excused(armed: Armed) -> None:
+def test_a_fault_of_another_node_or_incarnation_does_not_excuse_a_crash(armed: Armed) -> None:
     life = Life("n1", 0, 10, -9, "start")
     assert list(crashes.sentences(life, b"", [armed], crashes.dkv_sign)) == ["n1 ended by signal 9 by itself"]
 
@@ -97,7 +101,7 @@ def test_a_node_may_refuse_to_start_on_a_disk_that_was_filled(
     assert any(crashes.sentences(life, log, [Armed("n1", 0, by)], crashes.dkv_sign)) == is_crash
 
 
-def test_each_life_answers_for_its_own_lines() -> None:
+def test_an_error_line_is_attributed_to_the_incarnation_that_logged_it() -> None:
     first, second = b'{"event": "ready"}\n', b"dkv: this node is broken and stops: term\n"
     lives = [Life("n1", 0, len(first), -9, "kill"), Life("n1", len(first), None)]
     told = [list(crashes.sentences(life, first + second, [], crashes.dkv_sign)) for life in lives]
@@ -111,7 +115,7 @@ def test_each_life_answers_for_its_own_lines() -> None:
         (TRACEBACK, ["n1 logged: AssertionError: two leaders in term 3"]),
     ],
 )
-def test_a_failing_disk_excuses_all_but_assertions(log: str, expected: list[str]) -> None:
+def test_a_disk_fault_excuses_fatal_errors_except_failed_assertions(log: str, expected: list[str]) -> None:
     life = Life("n1", 0, len(log), 70, "start")
     assert list(crashes.sentences(life, log.encode(), [Armed("n1", 0, "disk")], crashes.dkv_sign)) == expected
 
@@ -133,7 +137,7 @@ def test_a_failing_disk_excuses_all_but_assertions(log: str, expected: list[str]
         ("[1]", None),
     ],
 )
-def test_lines_of_dkv(line: str, expected: str | None) -> None:
+def test_dkv_sign_recognises_dkv_log_lines_that_indicate_a_crash(line: str, expected: str | None) -> None:
     assert crashes.dkv_sign(line) == expected
 
 
@@ -149,18 +153,18 @@ def test_lines_of_dkv(line: str, expected: str | None) -> None:
         ("goroutine 1 [running]:", None),
     ],
 )
-def test_lines_of_etcd(line: str, expected: str | None) -> None:
+def test_etcd_sign_recognises_etcd_log_lines_that_indicate_a_crash(line: str, expected: str | None) -> None:
     assert crashes.etcd_sign(line) == expected
 
 
 @pytest.mark.parametrize(("start", "is_excused"), [(0, False), (10, True), (20, True)])
-def test_a_leave_excuses_no_earlier_exit(start: int, is_excused: bool) -> None:
+def test_a_leave_does_not_excuse_an_earlier_exit(start: int, is_excused: bool) -> None:
     life, armed = Life("n1", start, start + 10, 0), [Armed("n1", 15, crashes.LEAVING)]
     found = list(crashes.sentences(life, b"", armed, crashes.dkv_sign))
     assert found == ([] if is_excused else ["n1 ended with exit code 0 by itself"])
 
 
-def test_a_disk_fault_does_not_excuse_an_error_of_a_connection() -> None:
+def test_a_disk_fault_does_not_excuse_an_internal_error_on_a_connection() -> None:
     log = json.dumps({"event": "internal error", "connection_errors": 1, "traceback": "KeyError: 1"}).encode()
     found = crashes.sentences(Life("n1", 0), log, [Armed("n1", 0, "disk")], crashes.dkv_sign)
     assert [*found] == ["n1 logged: internal error: KeyError: 1"]

@@ -34,18 +34,18 @@ from tests.harness.sharded import NODES, TABLE, survey
         (("n2", "n4"), "NO QUORUM · in groups 2, 4, with 128 of 256 slots · 1 of 5 voters must come back"),
     ],
 )
-def test_the_weakest_group_decides_how_the_cluster_stands(dead: tuple[str, ...], said: str) -> None:
+def test_the_least_healthy_group_determines_the_clusters_health(dead: tuple[str, ...], said: str) -> None:
     assert headline(survey(dead)).startswith(said)
     assert serves(survey(dead)) is not said.startswith("NO")
 
 
-def test_a_group_that_is_being_founded_stops_no_key_and_is_waited_for() -> None:
+def test_a_group_being_founded_leaves_the_cluster_serving_but_not_settled() -> None:
     growing = survey(table=replace(TABLE, groups=(*TABLE.groups, Group(5, replicas=("n1",)))))
     assert (serves(growing), growing.can_lose, is_settled(growing)) == (True, 1, False)
     assert (is_settled(survey(), 4), is_settled(survey(), 5)) == (True, False)
 
 
-def test_groups_are_a_table_with_a_column_for_each_node() -> None:
+def test_groups_are_shown_as_a_table_with_a_column_for_each_node() -> None:
     groups = (TABLE.groups[0], replace(TABLE.groups[1], adding=("n1",), removing=("n4",)), *TABLE.groups[2:])
     table = replace(TABLE, settled=False, groups=groups, move=Move((3, 4, 5, 9), 1, 2, "group 1 is hot"))
     shown = placement.placement(survey(["n5"], table))
@@ -58,7 +58,7 @@ def test_groups_are_a_table_with_a_column_for_each_node() -> None:
     assert shown.moving[0] == "moving slots 3-5,9 from group 1 to group 2, because group 1 is hot"
 
 
-def test_who_watches_hears_of_each_groups_leader_and_of_decisions() -> None:
+def test_status_changes_include_group_leader_changes_and_placement_decisions() -> None:
     after = survey(["n3"], replace(TABLE, decisions=(Decision("noon", "replace n3", "it failed"),)))
     assert changes(survey(), after)[1:3] == [
         "no leader of group 3 is known (it was n3)",
@@ -66,7 +66,7 @@ def test_who_watches_hears_of_each_groups_leader_and_of_decisions() -> None:
     ]
 
 
-def test_a_small_screen_keeps_the_group_in_trouble() -> None:
+def test_a_small_screen_still_shows_the_unhealthy_group() -> None:
     lines = [line.plain for line in frame(Timeline().see(Poll(1.0, survey(["n4"]))), 100, 18)]
     assert any(line.split()[:2] == ["4", "–"] for line in lines)
     assert any("3 groups more" in line for line in lines)
@@ -95,18 +95,18 @@ def test_the_leader_of_a_group_can_be_selected() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "256", "5-3", "1,,2", "-1", "a", "²"])
-def test_what_names_no_slots_is_refused(text: str) -> None:
+def test_an_invalid_slot_list_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="0 to 255"):
         shards.parse_slots(text)
 
 
 @pytest.mark.parametrize(("groups", "zones"), [("0", None), ("65", None), ("many", None), ("6", "a,"), ("6", "3")])
-def test_a_layout_that_cannot_be_is_refused(groups: str, zones: str | None) -> None:
+def test_invalid_group_or_zone_options_are_refused(groups: str, zones: str | None) -> None:
     with pytest.raises(UsageError):
         layout.parse(groups, None, zones)
 
 
-def test_a_layout_outlives_a_restart_and_only_grows() -> None:
+def test_a_layout_survives_a_restart_and_its_group_count_can_only_grow() -> None:
     made = dataclasses.replace(roster.new_roster(3, 0, ("dkv",)), layout=layout.parse("6", 3, "a,b"))
     kept = roster.decode(roster.encode(made)).layout.changed_by(UNSAID)
     assert kept.flags("n3") == ["--groups", "6", "--replicas", "3", "--zone", "a"]
@@ -115,5 +115,5 @@ def test_a_layout_outlives_a_restart_and_only_grows() -> None:
         kept.changed_by(Layout(2))
 
 
-def test_one_group_needs_no_flag_that_an_older_node_lacks() -> None:
+def test_a_single_group_layout_uses_a_variable_instead_of_flags_older_nodes_lack() -> None:
     assert (ONE_GROUP.flags("n1"), ONE_GROUP.environment) == ([], {"DKV_GROUPS": "1"})

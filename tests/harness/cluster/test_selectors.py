@@ -24,7 +24,7 @@ FIVE = ["n1", "n2", "n3", "n4", "n5"]
         ("all", FIVE),
     ],
 )
-def test_selectors_without_chance(selector: str, expected: list[str]) -> None:
+def test_deterministic_selectors_choose_the_expected_nodes(selector: str, expected: list[str]) -> None:
     assert select(selector, FIVE, "n3", random.Random(0)) == expected
 
 
@@ -42,12 +42,12 @@ def test_selectors_without_chance(selector: str, expected: list[str]) -> None:
         ("all", 2, 2),
     ],
 )
-def test_sizes_of_roles(role: str, members: int, size: int) -> None:
+def test_each_role_selects_the_expected_number_of_nodes(role: str, members: int, size: int) -> None:
     assert len(select(role, FIVE[:members], "n1", random.Random(0))) == size
 
 
 @given(seed=st.integers(0, 2**32), leader=st.sampled_from(FIVE))
-def test_a_follower_is_never_the_leader(seed: int, leader: str) -> None:
+def test_the_follower_selector_never_picks_the_leader(seed: int, leader: str) -> None:
     assert select("follower", FIVE, leader, random.Random(seed)) != [leader]
 
 
@@ -56,7 +56,7 @@ def test_a_follower_is_never_the_leader(seed: int, leader: str) -> None:
     role=st.sampled_from([role for role in ROLES if role != "leader"]),
     able=st.sets(st.sampled_from(FIVE), min_size=3),
 )
-def test_roles_are_drawn_from_those_that_are_able(seed: int, role: str, able: set[str]) -> None:
+def test_roles_select_only_from_the_eligible_nodes(seed: int, role: str, able: set[str]) -> None:
     chosen = select(role, FIVE, None, random.Random(seed), sorted(able))
     assert set(chosen) <= able
     assert chosen == sorted(chosen)
@@ -75,7 +75,7 @@ def test_the_same_seed_draws_the_same_nodes() -> None:
     assert select("majority", FIVE, None, random.Random(7)) == select("majority", FIVE, None, random.Random(7))
 
 
-def test_a_name_wins_over_a_role() -> None:
+def test_a_node_name_takes_precedence_over_a_role_of_the_same_name() -> None:
     assert select("any", ["n1", "any"], "n1", random.Random(0)) == ["any"]
 
 
@@ -92,16 +92,16 @@ def test_a_name_wins_over_a_role() -> None:
         ("", False),
     ],
 )
-def test_whose_meaning_depends_on_who_leads(selector: str, asks: bool) -> None:
+def test_asks_who_leads_identifies_the_selectors_that_depend_on_the_leader(selector: str, asks: bool) -> None:
     assert asks_who_leads(selector, FIVE) == asks
 
 
-def test_a_node_called_leader_is_meant_whoever_leads() -> None:
+def test_a_node_named_leader_is_selected_without_looking_up_the_leader() -> None:
     assert not asks_who_leads("leader", ["n1", "leader"])
 
 
 @pytest.mark.parametrize("selector", ["n9", "leaders", "n1,n9"])
-def test_unknown_names_are_wrong_usage(selector: str) -> None:
+def test_an_unknown_node_or_role_name_is_a_usage_error(selector: str) -> None:
     with pytest.raises(UsageError, match="no node and no role"):
         select(selector, FIVE, "n1", random.Random(0))
 
@@ -121,7 +121,7 @@ def test_unknown_names_are_wrong_usage(selector: str) -> None:
         (",", FIVE, "n1", FIVE),
     ],
 )
-def test_roles_that_nobody_has_are_refused(
+def test_a_role_that_no_node_has_is_refused(
     selector: str, members: list[str], leader: str | None, able: list[str]
 ) -> None:
     with pytest.raises(Refused):
@@ -141,14 +141,14 @@ def test_roles_that_nobody_has_are_refused(
         ("any/n1/follower", 3, [1, 1, 1]),
     ],
 )
-def test_roles_get_nodes_that_no_other_term_has(selectors: str, members: int, sizes: list[int]) -> None:
+def test_roles_selected_together_get_disjoint_nodes(selectors: str, members: int, sizes: list[int]) -> None:
     for seed in range(50):
         sides = select_together(selectors.split("/"), FIVE[:members], "n1", random.Random(seed))
         assert [len(side) for side in sides] == sizes
         assert len({name for side in sides for name in side}) == sum(sizes)
 
 
-def test_all_is_every_node_beside_any_other_term() -> None:
+def test_all_selects_every_node_even_when_combined_with_other_selectors() -> None:
     assert select_together(["all", "leader"], FIVE, "n1", random.Random(0)) == [FIVE, ["n1"]]
     assert select("all,follower", FIVE, "n1", random.Random(0)) == FIVE
 

@@ -14,11 +14,11 @@ GIB = 1 << 30
     ("processors", "free_bytes", "nodes"),
     [(2, 24 * GIB, 30), (1, 24 * GIB, 15), (64, 24 * GIB, 245), (8, GIB, 10), (2, 0, 1)],
 )
-def test_room_is_what_processors_and_memory_give(processors: int, free_bytes: int, nodes: int) -> None:
+def test_the_maximum_node_count_depends_on_cpus_and_free_memory(processors: int, free_bytes: int, nodes: int) -> None:
     assert startup.room(processors, free_bytes) == nodes
 
 
-def test_more_than_there_is_room_for_is_refused_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_nodes_than_the_machine_can_run_are_refused_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dkv_harness.runtime.linux.processors", lambda: 1)
     startup.check_room(1)
     with pytest.raises(Refused, match=r"99 nodes are more .* CPUs \(1\).*`up --force`"):
@@ -42,7 +42,7 @@ BROKEN = Reply(500, {"error": "odd", "code": "INTERNAL", "retryable": False})
         ([("a", Reply(502, None)), ("a", Reply(502, None)), ("a", None)], False),
     ],
 )
-def test_only_what_does_not_pass_ends_the_waiting(
+def test_only_a_persistent_refusal_ends_the_wait_for_the_first_write(
     answers: list[tuple[str, Reply | None]], ends: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(startup, "REFUSED_S", 0.0)

@@ -21,13 +21,13 @@ FIRST_RELEASE = {
 }
 
 
-def test_a_node_of_the_first_release_without_a_leader_or_a_link() -> None:
+def test_the_status_of_a_first_release_node_without_a_leader_is_decoded() -> None:
     status = status_of(Reply(200, FIRST_RELEASE), pid=7)
     assert status is not None
     assert (status.role, status.voters, status.feature_level, status.clock_s) == ("candidate", ("n1", "n2"), 1, None)
 
 
-def test_troubles_damage_and_the_clock() -> None:
+def test_a_nodes_problems_damage_and_clock_are_decoded_from_its_status() -> None:
     troubles = [
         {"code": "disk_full", "message": "", "check": "disk"},
         {"code": "snapshot", "message": "", "check": None},
@@ -44,5 +44,5 @@ def test_troubles_damage_and_the_clock() -> None:
     "reply",
     [None, Reply(503, FIRST_RELEASE), Reply(200, [7]), Reply(200, {"pid": 8}), Reply(200, {"pid": 7, "term": "new"})],
 )
-def test_what_is_not_this_nodes_status(reply: Reply | None) -> None:
+def test_a_reply_that_is_not_this_nodes_status_decodes_to_none(reply: Reply | None) -> None:
     assert status_of(reply, pid=7) is None

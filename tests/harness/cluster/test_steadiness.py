@@ -31,7 +31,7 @@ def with_trouble(code: str) -> Survey:
         (with_trouble("disk_nearly_full"), True),
     ],
 )
-def test_a_start_waits_only_for_troubles_that_end_by_themselves(survey: Survey, is_steady: bool) -> None:
+def test_startup_waits_only_for_problems_that_resolve_by_themselves(survey: Survey, is_steady: bool) -> None:
     assert Steadiness(is_resumed=True).is_reached(survey, 0.0) is is_steady
 
 

@@ -48,26 +48,26 @@ def ours(sample: Sample) -> bool:
     return sample.system == "dkv"
 
 
-def test_a_run_and_itself() -> None:
+def test_a_run_compared_with_itself_shows_no_difference() -> None:
     found = against(BASE)
     assert seen(found) == seen(found, "etcd") == [Change.SAME] * 2
     assert found.exit_code == CompareExit.FINE
 
 
-def test_what_became_slower_is_a_regression() -> None:
+def test_a_workload_that_became_slower_is_a_regression() -> None:
     found = against(scaled(0.7, lambda sample: ours(sample) and sample.cell.operation == "get"))
     assert seen(found) == [Change.SAME, Change.SLOWER]
     assert found.exit_code == CompareExit.SLOWER
     assert "dkv: slower in 1, faster in 0 of 2 that both runs have" in text(found)
 
 
-def test_what_became_faster_is_none() -> None:
+def test_a_workload_that_became_faster_is_not_a_regression() -> None:
     found = against(scaled(1.5, ours))
     assert seen(found) == [Change.FASTER] * 2
     assert found.exit_code == CompareExit.FINE
 
 
-def test_a_slower_machine_is_not_our_regression_but_is_told() -> None:
+def test_a_slowdown_of_all_systems_gives_a_warning_but_is_not_a_dkv_regression() -> None:
     found = against(scaled(0.6))
     assert seen(found) == [Change.SAME] * 2
     assert seen(found, "etcd") == [Change.SLOWER] * 2
@@ -75,12 +75,12 @@ def test_a_slower_machine_is_not_our_regression_but_is_told() -> None:
     assert any("Peers changed too, in 2 rows" in warning for warning in found.warnings)
 
 
-def test_a_faster_machine_does_not_hide_one() -> None:
+def test_dkv_regresses_if_only_the_other_systems_became_faster() -> None:
     found = against(scaled(1.5, lambda sample: not ours(sample)))
     assert found.exit_code == CompareExit.SLOWER
 
 
-def test_without_a_common_peer_bare_rates_have_to_do() -> None:
+def test_runs_without_a_common_reference_system_are_compared_by_raw_throughput() -> None:
     alone = tuple(filter(ours, BASE))
     found = compare(run("a", alone), run("b", tuple(filter(ours, scaled(0.6)))), Random(1))
     assert seen(found) == [Change.SLOWER] * 2
@@ -88,7 +88,7 @@ def test_without_a_common_peer_bare_rates_have_to_do() -> None:
 
 
 @pytest.mark.parametrize(("completed", "verdict"), [(9_800, Change.SLIGHTLY_SLOWER), (10_200, Change.SLIGHTLY_FASTER)])
-def test_a_sure_two_percent_are_shown_but_no_regression(completed: int, verdict: Change) -> None:
+def test_a_significant_two_per_cent_change_is_shown_but_is_not_a_regression(completed: int, verdict: Change) -> None:
     steady = tuple(msgspec.structs.replace(sample, completed=10_000) for sample in BASE)
     other = tuple(msgspec.structs.replace(sample, completed=completed) if ours(sample) else sample for sample in steady)
     found = compare(run("a", steady), run("b", other), Random(1))
@@ -98,7 +98,7 @@ def test_a_sure_two_percent_are_shown_but_no_regression(completed: int, verdict:
 
 
 @pytest.mark.parametrize(("tolerance", "code"), [(None, 1), (0.1, 1), (0.4, 0)])
-def test_a_tolerance_replaces_the_threshold_of_throughput(tolerance: float | None, code: int) -> None:
+def test_a_given_tolerance_replaces_the_default_throughput_threshold(tolerance: float | None, code: int) -> None:
     assert compare(run("a"), run("b", scaled(0.75, ours)), Random(1), Thresholds(tolerance)).exit_code == code
 
 
@@ -106,7 +106,9 @@ def test_a_tolerance_replaces_the_threshold_of_throughput(tolerance: float | Non
     ("conditions", "limiter", "is_judged"),
     [("CPU limit 0.15", None, False), ("CPU limit 0.15", "signals", True), ("flush 2 ms", None, True)],
 )
-def test_an_older_cpu_limiter_is_another_setting(conditions: str, limiter: str | None, is_judged: bool) -> None:
+def test_runs_with_different_cpu_limiters_count_as_having_different_settings(
+    conditions: str, limiter: str | None, is_judged: bool
+) -> None:
     before = run("a", conditions=conditions, cpu_limiter=limiter)
     found = compare(before, run("b", conditions=conditions, cpu_limiter="signals"), Random(1))
     assert (found.exit_code == CompareExit.FINE) is is_judged
@@ -124,7 +126,7 @@ def test_two_systems_stalls_by_name_are_not_judged_and_are_marked_where_a_warnin
     assert rows == [("flag", Change.REDEFINED, ("B",)), ("write", Change.REDEFINED, ("B",))]
 
 
-def test_two_rounds_are_not_judged() -> None:
+def test_two_rounds_are_too_few_for_a_verdict() -> None:
     few = tuple(sample for sample in scaled(0.5, ours) if sample.round < 2)
     found = against(few)
     assert seen(found) == [Change.FEW] * 2
@@ -161,7 +163,9 @@ def figures(name: str, unit: str, value: float) -> tuple[Figure, ...]:
         ("unheard-of", "ms", Change.SLOWER, "slower"),
     ],
 )
-def test_figures_know_which_way_is_better(name: str, unit: str, more: Change, word: str) -> None:
+def test_whether_a_higher_value_is_better_depends_on_the_kind_of_result(
+    name: str, unit: str, more: Change, word: str
+) -> None:
     there = compare(run("a", (), figures(name, unit, 1.0)), run("b", (), figures(name, unit, 2.0)), Random(1))
     assert seen(there) == [more]
     assert text(there).rstrip().endswith(word)
@@ -169,7 +173,7 @@ def test_figures_know_which_way_is_better(name: str, unit: str, more: Change, wo
     assert {there.exit_code, back.exit_code} == {CompareExit.FINE, CompareExit.SLOWER}
 
 
-def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
+def test_compare_warns_of_different_hosts_versions_and_workloads_in_only_one_run() -> None:
     found = against(BASE[:14], versions={"dkv": "0.2.0"}, host={"processors": 8, "load_average_before": 9.0})
     told = "\n".join(found.warnings)
     assert "not interleaved" in told
@@ -178,7 +182,7 @@ def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
     assert "Only A has: linearizable get at the leader, 64 in flight." in told
 
 
-def test_the_machines_own_change_is_told() -> None:
+def test_compare_warns_when_the_machine_baseline_has_changed() -> None:
     slower = compare(
         run("a", **{machine_speed.MANIFEST_KEY: [9_000.0]}),
         run("b", **{machine_speed.MANIFEST_KEY: [6_000.0]}),
@@ -188,7 +192,7 @@ def test_the_machines_own_change_is_told() -> None:
     assert "bare HTTP" not in "\n".join(against(BASE).warnings)
 
 
-def test_ours_comes_first_and_columns_line_up() -> None:
+def test_the_comparison_table_lists_dkv_first_and_aligns_its_columns() -> None:
     found = against(BASE)
     assert [row.system for row in found.rows] == ["dkv", "dkv", "etcd", "etcd"]
     lines = text(found).splitlines()
@@ -199,7 +203,7 @@ def test_ours_comes_first_and_columns_line_up() -> None:
     assert lines[:2] == ["A: a", "B: b"]
 
 
-def test_nothing_in_common() -> None:
+def test_runs_without_a_common_dkv_result_exit_with_2() -> None:
     found = compare(run("a", ()), run("b"), Random(1))
     assert (found.rows, found.exit_code) == ((), 2)
     assert "no result of dkv is in both runs" in text(found)
@@ -227,7 +231,9 @@ A_THIRD_LESS = (8_100, 9_300, 11_600, 13_500, 13_700)
         (NOISY, NOISY, 1, Change.SAME, 0),
     ],
 )
-def test_noisy_rounds_tell_nothing_unless_they_ran_in_turn(before, after, after_s, verdict, code) -> None:
+def test_noisy_rounds_give_a_verdict_only_if_the_two_runs_were_interleaved(
+    before, after, after_s, verdict, code
+) -> None:
     a = run("a", rounds(*before), began="noon")
     found = compare(a, run("b", rounds(*after, after_s=after_s), began="noon"), Random(1))
     assert (seen(found), found.exit_code) == ([verdict], code)
@@ -238,14 +244,16 @@ def test_noisy_rounds_tell_nothing_unless_they_ran_in_turn(before, after, after_
 @pytest.mark.parametrize(
     ("nodes", "conditions", "named"), [(5, "", "nodes 3 → 5"), (3, "flush 2 ms", "conditions none → flush 2 ms")]
 )
-def test_different_settings_are_named(nodes: int, conditions: str, named: str) -> None:
+def test_runs_with_different_settings_are_undecided_and_the_settings_are_named(
+    nodes: int, conditions: str, named: str
+) -> None:
     cells = [msgspec.structs.replace(cell, nodes=nodes) for cell in CELLS]
     found = against(tuple(synthetic.samples(Random(1), 7, ("dkv",), cells)), conditions=conditions)
     assert found.exit_code == 2
     assert f"different settings ({named}); `dkv-harness measure" in found.undecided
 
 
-def test_unknown_conditions_are_no_difference() -> None:
+def test_unrecorded_conditions_do_not_count_as_different_settings() -> None:
     samples = tuple(synthetic.samples(Random(1), 7, ("dkv",), CELLS))
     found = compare(run("a", samples, conditions="production"), run("b", samples, conditions=None), Random(1))
     assert found.exit_code == 0
@@ -254,13 +262,15 @@ def test_unknown_conditions_are_no_difference() -> None:
 @pytest.mark.parametrize(
     ("cluster", "named"), [({"groups": 4, "tls": "no"}, "(groups 1 → 4)"), ({"tls": "yes"}, "(tls no → yes)"), ({}, "")]
 )
-def test_a_clusters_settings_differ_only_if_both_runs_know_them(cluster: dict[str, object], named: str) -> None:
+def test_cluster_settings_count_as_different_only_if_both_runs_recorded_them(
+    cluster: dict[str, object], named: str
+) -> None:
     found = compare(run("a", cluster={"groups": 1, "tls": "no"}), run("b", cluster=cluster), Random(1))
     assert found.exit_code == (2 if named else 0)
     assert named in found.undecided
 
 
-def test_a_small_loss_beyond_a_small_tolerance_is_not_called_large() -> None:
+def test_a_small_noisy_loss_beyond_the_tolerance_is_only_a_possible_regression() -> None:
     after = rounds(*(round(0.98 * rate) for rate in NOISY))
     found = compare(run("a", rounds(*NOISY)), run("b", after), Random(1), Thresholds(0.01))
     assert found.undecided.startswith("possibly a regression")

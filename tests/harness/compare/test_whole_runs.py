@@ -62,14 +62,14 @@ def run(*stretches: Stretch, figures: tuple[Figure, ...] = (), **manifest: Any) 
     ],
 )
 @pytest.mark.slow
-def test_a_load_test_is_judged_as_a_whole(after: list[Stretch], worse: list[str]) -> None:
+def test_load_test_regressions_are_judged_over_the_whole_run(after: list[Stretch], worse: list[str]) -> None:
     found = compare(run(*[QUIET] * 8), run(*after), Random(1))
     assert [row.unit for row in found.rows if row.is_regression] == worse, text(found)
     assert found.exit_code == bool(worse)
 
 
 @pytest.mark.parametrize(("per_cent", "ms"), [(47.5, 1), (47.6, 2), (50, 2), (50.1, math.inf)])
-def test_a_failure_is_slower_than_any_success(per_cent: float, ms: float) -> None:
+def test_failed_requests_rank_above_all_successes_in_latency_percentiles(per_cent: float, ms: float) -> None:
     assert whole_runs.percentile_ms(per_cent, whole_runs.of_all(samples(QUIET, DEAD), ()).stretches) == ms
 
 
@@ -89,19 +89,21 @@ def limit(value: float, note: str = "") -> tuple[Figure, ...]:
         ((), {}, 0),
     ],
 )
-def test_a_found_limit_is_judged(after: tuple[Figure, ...], manifest: dict[str, Any], code: int) -> None:
+def test_the_throughput_limit_found_by_a_load_test_affects_the_exit_code(
+    after: tuple[Figure, ...], manifest: dict[str, Any], code: int
+) -> None:
     a, b = run(*[QUIET] * 3, figures=limit(1_000)), run(*[QUIET] * 3, figures=after, **manifest)
     assert compare(a, b, Random(1)).exit_code == code
 
 
 @pytest.mark.parametrize(("kills", "code"), [(0, 0), (2, 2), (3, 0)])
-def test_an_event_that_both_runs_have_must_be_judged(kills: int, code: int) -> None:
+def test_a_failover_present_in_both_runs_needs_enough_samples_to_pass(kills: int, code: int) -> None:
     figures = tuple(Figure(system="dkv", name="failover", round=number, value=1, unit="s") for number in range(3))
     found = compare(run(*[QUIET] * 3, figures=figures), run(*[QUIET] * 3, figures=figures[:kills]), Random(1))
     assert found.exit_code == code
 
 
-def test_two_definitions_are_not_judged() -> None:
+def test_runs_with_different_load_definitions_are_not_judged() -> None:
     found = compare(run(*[QUIET] * 3), run(*[DEAD] * 3, definition={"workload": "other"}), Random(1))
     assert ({row.verdict for row in found.rows}, found.exit_code) == ({"not judged"}, 2)
     assert "undecided: the runs define their load differently (workload none → other)" in text(found)
@@ -144,7 +146,7 @@ def test_each_event_of_a_load_test_is_judged(after: Recording, worse: list[str],
     assert ([row.unit for row in found.rows if row.is_regression], found.exit_code) == (worse, code), text(found)
 
 
-def test_a_figure_is_not_judged_across_a_change_of_its_definition() -> None:
+def test_a_metric_is_not_judged_if_its_definition_differs_between_the_runs() -> None:
     older = killed([5], 0.04)
     for row in older.events:
         del row.cost["definitions"]
@@ -156,7 +158,7 @@ def test_a_figure_is_not_judged_across_a_change_of_its_definition() -> None:
 @pytest.mark.parametrize(
     ("after", "code"), [(killed([5], 0.04), 0), (killed(range(300), 0.02), 0), (killed([5], 1), 1)]
 )
-def test_recovery_of_0_15_is_shown_and_decides_nothing(after: Recording, code: int) -> None:
+def test_recovery_time_as_defined_in_version_0_15_is_shown_but_not_judged(after: Recording, code: int) -> None:
     older = killed(range(20), 0.02)
     for row in older.events:
         row.cost["definitions"]["recovery_ms"] = 3
@@ -178,7 +180,9 @@ def test_recovery_of_0_15_is_shown_and_decides_nothing(after: Recording, code: i
         (500, 700, 0.1, "slower", 1),
     ],
 )
-def test_latency_against_the_tolerance(before_us, after_us, tolerance, verdict, code) -> None:
+def test_a_change_in_median_latency_is_judged_against_the_tolerance(
+    before_us, after_us, tolerance, verdict, code
+) -> None:
     before, after = (run(*[({micros: 100}, 0)] * 5) for micros in (before_us, after_us))
     found = compare(before, after, Random(1), Thresholds(tolerance))
     assert ([row.verdict for row in found.rows if row.unit == "ms p50"], found.exit_code) == ([verdict], code)

@@ -27,7 +27,9 @@ from dkv_harness.systems import Adapter
         ("commit index", Circumstances(), ["log_indexes"]),
     ],
 )
-def test_settings_are_named(name: str, seen: Circumstances, settings: list[str]) -> None:
+def test_a_violation_names_the_adapter_settings_that_could_explain_it(
+    name: str, seen: Circumstances, settings: list[str]
+) -> None:
     told = advised(Check(name=name, validity=Validity.INVALID, sentence="wrong"), seen)
     assert (told.validity, re.findall(r"`(\w+)", told.sentence)) == (Validity.INVALID, settings)
     assert all(hasattr(Adapter, setting) for setting in settings)
@@ -35,7 +37,7 @@ def test_settings_are_named(name: str, seen: Circumstances, settings: list[str])
 
 
 @pytest.mark.parametrize(("ends", "never"), [((), False), (("fail",), True), (("fail", "ok"), False)])
-def test_a_cas_that_never_created(ends: tuple[str, ...], never: bool) -> None:
+def test_cas_never_created_detects_that_no_cas_on_a_missing_key_succeeded(ends: tuple[str, ...], never: bool) -> None:
     events = [Event(process=1, type=EventType(end), f="cas", key="k", value=[None, "v"], time_s=0.0) for end in ends]
     other = Event(process=1, type=EventType.OK, f="cas", key="k", value=["u", "v"], time_s=0.0)
     assert cas_never_created([*events, other]) is never

@@ -47,7 +47,7 @@ APPENDS = [
     ],
 )
 @pytest.mark.parametrize("f", ["append", "add"])
-def test_elements_are_there_exactly_once(seen: list[str], word: str, f: str) -> None:
+def test_presence_requires_each_acknowledged_element_exactly_once(seen: list[str], word: str, f: str) -> None:
     events = [Event(process=e.process, type=e.type, f=f, key=e.key, value=e.value) for e in APPENDS]
     check = presence(events, [final(seen)], "append")
     assert word in check.sentence
@@ -55,7 +55,7 @@ def test_elements_are_there_exactly_once(seen: list[str], word: str, f: str) -> 
 
 
 @pytest.mark.parametrize(("seen", "valid"), [(2, False), (3, True), (7, True), (8, False), (None, False)])
-def test_a_counter_counts_what_was_acknowledged(seen: int | None, valid: bool) -> None:
+def test_a_counters_final_value_must_account_for_all_acknowledged_increments(seen: int | None, valid: bool) -> None:
     events = [
         *operation(1, OK, "increment", 1),
         *operation(1, OK, "increment", 2),
@@ -66,7 +66,7 @@ def test_a_counter_counts_what_was_acknowledged(seen: int | None, valid: bool) -
     assert (presence(events, [final(seen)], "counter").validity is Validity.VALID) is valid
 
 
-def test_without_final_reads_nothing_is_known() -> None:
+def test_presence_is_unknown_without_final_reads() -> None:
     assert presence(APPENDS, [], "append").validity is Validity.UNKNOWN
     assert presence([], [], "register").validity is Validity.VALID
 
@@ -90,14 +90,16 @@ FAULTS = [Fault(number=number, kind="kill", start_s=float(number), duration_s=1.
         ([], 0.5, True, "0 of 0"),
     ],
 )
-def test_each_fault_that_was_due_has_fired(records: list[FaultRecord], until_s: float, held: bool, word: str) -> None:
+def test_the_fired_assumption_holds_only_if_every_due_fault_has_fired(
+    records: list[FaultRecord], until_s: float, held: bool, word: str
+) -> None:
     assumption = assumptions.fired(assumptions.due(FAULTS, records, until_s))
     assert assumption.held is held
     assert word in assumption.sentence
 
 
 @pytest.mark.parametrize(("done", "held"), [(0, False), (100, False), (200, True), (900, True)])
-def test_the_minimum_rate(done: int, held: bool) -> None:
+def test_the_minimum_rate_assumption_holds_only_with_enough_completed_operations(done: int, held: bool) -> None:
     assert assumptions.rate(100.0, done, 10.0).held is held
 
 
@@ -111,7 +113,7 @@ def test_the_minimum_rate(done: int, held: bool) -> None:
         (operation(1, OK, "write", "a")[1:], False),
     ],
 )
-def test_clients_do_one_thing_at_a_time(events: list[Event], held: bool) -> None:
+def test_the_sequential_assumption_fails_if_a_clients_operations_overlap(events: list[Event], held: bool) -> None:
     assert assumptions.sequential(events).held is held
 
 
@@ -130,13 +132,15 @@ def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: A
         ([node("n1", "leader"), node("n2", "follower", ("n2",))], "not all nodes are voters according to n2"),
     ],
 )
-def test_health(samples: list[NodeSample], word: str) -> None:
+def test_the_health_assumption_fails_with_a_reason_for_an_unhealthy_cluster(
+    samples: list[NodeSample], word: str
+) -> None:
     assumption = assumptions.healthy("healthy", survey_from(samples))
     assert assumption.held is (not word)
     assert word in assumption.sentence
 
 
-def test_an_empty_store() -> None:
+def test_the_empty_store_assumption_fails_if_any_key_exists() -> None:
     assert assumptions.empty([]).held
     assert not assumptions.empty(["k1"]).held
 
@@ -153,12 +157,14 @@ def check(name: str, validity: Validity, sentence: str = "") -> Check:
         ([check("a", Validity.UNKNOWN, "x"), check("b", Validity.INVALID, "y")], Validity.INVALID, "b: y"),
     ],
 )
-def test_the_worst_check_speaks(found: list[Check], validity: Validity, sentence: str) -> None:
+def test_the_worst_check_determines_the_verdict_and_its_message(
+    found: list[Check], validity: Validity, sentence: str
+) -> None:
     verdict = checks.verdict(found, [], {})
     assert (verdict.validity, verdict.sentence) == (validity, sentence)
 
 
-def test_an_assumption_that_did_not_hold_is_told_and_changes_nothing() -> None:
+def test_a_failed_assumption_is_reported_but_does_not_change_the_validity() -> None:
     failed = Assumption(name="minimum rate", held=False, sentence="3 of 100")
     verdict = checks.verdict([check("a", Validity.VALID)], [failed], {})
     assert verdict.validity is Validity.VALID
@@ -178,13 +184,13 @@ def at(name: str, applied: int, digest: str) -> NodeSample:
         ([at("n1", 5, "a"), at("n2", 5, "")], Validity.INVALID),
     ],
 )
-def test_all_nodes_end_equal(last: list[NodeSample], validity: Validity) -> None:
+def test_the_digest_check_requires_equal_final_digests_on_all_nodes(last: list[NodeSample], validity: Validity) -> None:
     found = checks.equal_digests(last, 30.0)
     assert found is not None
     assert found.validity is validity
 
 
-def test_a_system_without_digests_is_not_judged_by_them() -> None:
+def test_the_digest_check_is_skipped_for_a_system_without_digests() -> None:
     assert checks.equal_digests([at("n1", 5, ""), at("n2", 5, "")], 30.0) is None
 
 
@@ -196,13 +202,15 @@ def test_a_system_without_digests_is_not_judged_by_them() -> None:
         (0.5, {"n1": ["k1", "k2", "k3", "k4"]}, "n1 could not read k1, k2, k3 and 1 more"),
     ],
 )
-def test_progress(first_write_s: float | None, unread: dict[str, list[str]], word: str) -> None:
+def test_the_progress_check_requires_a_write_and_all_final_reads_after_healing(
+    first_write_s: float | None, unread: dict[str, list[str]], word: str
+) -> None:
     found = checks.progress(first_write_s, unread, 30.0)
     assert word in found.sentence
     assert found.validity is (Validity.INVALID if word else Validity.VALID)
 
 
-def test_crashes_and_idleness() -> None:
+def test_a_crash_is_invalid_and_a_run_without_acknowledgements_is_unknown() -> None:
     assert checks.crashes([]).validity is Validity.VALID
     assert checks.crashes(["n1 logged: AssertionError"]).validity is Validity.INVALID
     assert checks.acknowledged(0).validity is Validity.UNKNOWN
@@ -210,7 +218,7 @@ def test_crashes_and_idleness() -> None:
 
 
 @pytest.mark.parametrize(("due", "fired", "validity"), [(0, 0, "valid"), (4, 2, "valid"), (4, 1, "unknown")])
-def test_a_run_without_its_faults_shows_nothing(due: int, fired: int, validity: str) -> None:
+def test_a_run_whose_due_faults_did_not_fire_is_unknown(due: int, fired: int, validity: str) -> None:
     assert checks.harmed(due, fired).validity == validity
 
 
@@ -227,7 +235,7 @@ def test_a_run_without_its_faults_shows_nothing(due: int, fired: int, validity: 
         (9000, 18_000, "read", "only reads succeeded"),
     ],
 )
-def test_a_run_needs_some_successes(succeeded: int, asked: int, f: str, sentence: str) -> None:
+def test_a_run_with_too_few_successful_operations_is_unknown(succeeded: int, asked: int, f: str, sentence: str) -> None:
     check = checks.worked([Event(process=0, type=EventType.OK, f=f, key="k", time_s=0.0)], succeeded, asked)
     assert check.validity is (Validity.UNKNOWN if sentence else Validity.VALID)
     assert sentence in check.sentence
@@ -244,7 +252,7 @@ def test_a_run_needs_some_successes(succeeded: int, asked: int, f: str, sentence
         (INFO, "status 501", 100, 180, Validity.UNKNOWN),
     ],
 )
-def test_an_operation_that_is_never_answered_was_not_tested(
+def test_an_operation_type_that_is_never_answered_is_reported_as_not_tested(
     end: EventType, error: str, tries: int, lost_writes: int, validity: Validity
 ) -> None:
     events = operation(0, OK, "write", "a") * 20 + operation(1, INFO, "write", "b") * lost_writes

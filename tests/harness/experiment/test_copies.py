@@ -34,13 +34,15 @@ WRITES = {
         (0, 20, "a9", "no client had written"),
     ],
 )
-def test_a_copy_is_the_state_of_one_moment(began_s: float, ended_s: float, values: str, wrong: str) -> None:
+def test_a_backup_is_valid_only_if_it_shows_the_state_at_a_single_moment(
+    began_s: float, ended_s: float, values: str, wrong: str
+) -> None:
     found = check("backups", Copy("it", began_s, ended_s, {value[0]: value for value in values.split()}), WRITES)
     assert found.validity is (Validity.INVALID if wrong else Validity.VALID)
     assert wrong in found.sentence
 
 
-def test_no_true_state_is_refused() -> None:
+def test_a_copy_of_a_state_that_really_existed_is_always_valid() -> None:
     """Write number n takes effect at the time n, and its client learns of that late or never."""
     for seed in range(100):
         rng, writes, state, copies = random.Random(seed), dict[str, list[Write]](), dict[str, str | None](), []
@@ -54,7 +56,7 @@ def test_no_true_state_is_refused() -> None:
         assert {check("backups", copy, writes).sentence for copy in copies} == {""}, seed
 
 
-def test_only_writes_that_may_have_happened_count() -> None:
+def test_writes_of_lists_only_writes_that_may_have_taken_effect() -> None:
     operations = [
         ("write", "v1", "ok"),
         ("cas", ["v1", "v2"], "info"),

@@ -13,7 +13,7 @@ def test_differing_keys_are_named_with_both_rows():
     assert check.sentence.endswith("differ in 1 key: 'b' is x (revision 6, with a TTL) at n1 and missing at n2")
 
 
-def test_equal_keys_point_to_the_rest_of_the_state():
+def test_differing_digests_with_equal_keys_advise_looking_at_the_rest_of_the_state():
     assert "the same keys, so look at their locks" in Divergence("n1", "n2", {}).explain(VIOLATION).sentence
 
 

@@ -52,7 +52,7 @@ def test_a_caller_that_supplies_only_clients_gets_every_check(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_check_that_is_left_out_is_not_run_and_is_named_with_its_reason(tmp_path: Path) -> None:
+def test_a_skipped_check_is_not_run_and_is_listed_with_its_reason(tmp_path: Path) -> None:
     assert conducted(tmp_path / "all", FakeSystem(3, 0, ["grudge"])).sentence.startswith("gossip converges: ")
     verdict = conducted(tmp_path / "less", FakeSystem(3, 0, ["grudge"]), {"gossip converges": "too slow"})
     assert verdict.sentence == f"{len(verdict.checks) - 1} checks found nothing wrong"

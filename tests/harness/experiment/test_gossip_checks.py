@@ -73,11 +73,13 @@ THREE = samples(n1="leader", n2="follower", n3="learner")
         ),
     ],
 )
-def test_differences(nodes: list[NodeSample], views: Mapping[str, Mapping[str, str]], found: list[str]) -> None:
+def test_differences_lists_where_gossip_views_disagree_with_the_nodes_real_states(
+    nodes: list[NodeSample], views: Mapping[str, Mapping[str, str]], found: list[str]
+) -> None:
     assert differences(nodes, views) == found
 
 
-def test_the_check_and_its_sentence() -> None:
+def test_the_gossip_convergence_check_fails_with_the_first_remaining_differences() -> None:
     assert convergence([], 1.26, 75.0).validity is Validity.VALID
     assert convergence([], 1.26, 75.0).detail == {"after_s": 1.3}
     wrong = convergence([f"n{i} sees n1 as failed" for i in (2, 3, 4, 5)], 75.1, 75.0)
@@ -87,7 +89,7 @@ def test_the_check_and_its_sentence() -> None:
     )
 
 
-def test_one_nodes_own_view() -> None:
+def test_statuses_extracts_a_nodes_gossip_view_of_members_and_others() -> None:
     body = {
         "members": [
             {"id": "n1", "gossip": {"status": "alive", "since_s": 1.0}},

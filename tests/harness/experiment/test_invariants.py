@@ -60,12 +60,12 @@ def judged(samples: list[tuple[NodeSample, int]], invariants: Invariants | None 
     return invariants
 
 
-def test_a_healthy_record() -> None:
+def test_samples_of_a_healthy_cluster_pass_all_invariant_checks() -> None:
     assert {check.validity for check in judged(HEALTHY).checks()} == {Validity.VALID}
 
 
 @pytest.mark.parametrize("name", list(VIOLATIONS))
-def test_each_violation_is_found_and_nothing_else(name: str) -> None:
+def test_each_seeded_violation_fails_only_its_own_invariant_check(name: str) -> None:
     checks = {check.name: check for check in judged([*HEALTHY, *VIOLATIONS[name]]).checks()}
     name = name.partition(":")[0]
     assert {check.name for check in checks.values() if check.validity is Validity.INVALID} == {name}
@@ -73,14 +73,14 @@ def test_each_violation_is_found_and_nothing_else(name: str) -> None:
     assert checks[name].time_s is not None
 
 
-def test_leaders_without_terms_are_counted_by_their_changes() -> None:
+def test_without_exact_terms_leaders_are_counted_by_role_changes() -> None:
     roles = ["n1 leader", "n1 leader", "n2 leader", "n1 leader", "n1 follower", "n2 follower", "n1 leader"]
     samples = [(sample(time_s, *told.split(), term=0), 0) for time_s, told in enumerate(roles)]
     invariants = judged(samples, Invariants(exact_terms=False))
     assert [*invariants.leaders.values()] == [("n1", 0), ("n2", 2), ("n1", 6)]
 
 
-def test_where_terms_are_not_exact_no_election_is_judged() -> None:
+def test_without_exact_terms_the_election_invariants_are_not_checked() -> None:
     invariants = judged([*HEALTHY, *VIOLATIONS[ELECTION]], Invariants(exact_terms=False))
     checks = invariants.checks()
     assert invariants.leaders, "they are counted all the same"
@@ -88,7 +88,7 @@ def test_where_terms_are_not_exact_no_election_is_judged() -> None:
     assert {check.validity for check in checks} == {Validity.VALID}
 
 
-def test_a_commit_beside_a_later_leader() -> None:
+def test_a_commit_missing_from_a_later_leaders_log_violates_leader_completeness() -> None:
     invariants = Invariants()
     for late in (sample(0.7, "n4", term=1, commit=21, last=21), sample(0.8, "n2", term=2, commit=30, last=30)):
         for one, life in (*HEALTHY, (late, 0)):
@@ -97,14 +97,14 @@ def test_a_commit_beside_a_later_leader() -> None:
     assert "index 21 committed" in invariants.violations[COMPLETE].sentence
 
 
-def test_what_is_not_on_the_disk_yet_may_be_forgotten() -> None:
+def test_losing_unflushed_state_in_a_restart_is_not_a_violation() -> None:
     unsettled = sample(0.6, "n4", term=3, vote="n1", commit=7, last=9, settled=False)
     again = sample(0.7, "n4", term=2, vote="n2", commit=7, last=8)
     checks = judged([*HEALTHY, (unsettled, 0), (again, 1)]).checks()
     assert {check.validity for check in checks} == {Validity.VALID}
 
 
-def test_silence_is_not_safety() -> None:
+def test_invariants_are_unknown_if_no_node_reported_its_state() -> None:
     invariants = Invariants()
     invariants.feed(NodeSample(time_s=0, node="n1", process="dead"), 0)
     assert {check.validity for check in invariants.checks()} == {Validity.UNKNOWN}
@@ -124,12 +124,12 @@ def replica_of(node, role, commit, applied):
         ([replica_of("n1", "leader", 8, 8), replica_of("n2", "follower", 2, 1)], True),
     ],
 )
-def test_a_cluster_is_not_at_rest_while_it_applies_an_entry_of_its_own(poll, expected):
+def test_a_cluster_is_not_idle_while_it_applies_an_internal_entry(poll, expected):
     assert is_at_rest(poll) == expected
 
 
 @pytest.mark.parametrize(("applied", "finding"), [((9, 9, 4), STUCK), ((9, 4, 4), GONE), ((4, 4, 4), GONE)])
-def test_entries_are_not_called_gone_while_a_majority_has_them(applied: tuple[int, ...], finding: str) -> None:
+def test_the_violation_calls_entries_lost_only_if_no_majority_has_them(applied: tuple[int, ...], finding: str) -> None:
     invariants = Invariants()
     invariants.feed(sample(0.1, "n1", "leader", commit=9, applied=9), 0)
     invariants.finish([sample(1.0, f"n{place + 1}", applied=index) for place, index in enumerate(applied)])

@@ -27,11 +27,11 @@ OUTSIDE = {"links", "clients", "disk", "power", "corruption", "resets", "slow"}
     ("system", "more"),
     [("dkv", {"clients", "resets", "slow"}), ("etcd", OUTSIDE), ("nats", OUTSIDE), ("zookeeper", OUTSIDE | {"clock"})],
 )
-def test_what_everything_adds_to_all(system: str, more: set[str]) -> None:
+def test_the_fault_set_everything_adds_the_expected_families_to_all(system: str, more: set[str]) -> None:
     assert families(system, "everything") - families(system, "all") == more
 
 
-def test_clocks_that_nobody_has_tried_are_set_only_by_name() -> None:
+def test_clock_faults_for_an_untested_system_must_be_requested_by_name() -> None:
     assert "clock" not in families("maelstrom", "everything")
     assert "clock" in families("maelstrom", "everything,clock")
     assert families("maelstrom", "wall-jump") == {"clock"}
@@ -41,7 +41,7 @@ def test_clocks_that_nobody_has_tried_are_set_only_by_name() -> None:
     ("faults", "by_seed"),
     [("clock", [["monotonic"], ["wall"]]), ("wall-jump", [["wall"]] * 2), ("clock-rate", [["monotonic"]] * 2)],
 )
-def test_a_run_sets_one_of_the_two_clocks(faults: str, by_seed: list[list[str]]) -> None:
+def test_a_run_of_another_system_disturbs_only_one_of_the_two_clocks(faults: str, by_seed: list[list[str]]) -> None:
     means = means_of("maelstrom", None)
     assert [clocks_of(means.kinds(faults, 3, ONE_GROUP, seed)) for seed in (0, 1)] == by_seed
 
@@ -56,12 +56,14 @@ def test_a_run_sets_one_of_the_two_clocks(faults: str, by_seed: list[list[str]])
         ("dkv", "everything", "nft is missing", "list the fault families"),
     ],
 )
-def test_a_refusal_says_why(system: str, faults: str, no_kernel: str | None, told: str) -> None:
+def test_an_unavailable_fault_is_refused_with_the_reason(
+    system: str, faults: str, no_kernel: str | None, told: str
+) -> None:
     with pytest.raises(UsageError, match=told):
         families(system, faults, no_kernel)
 
 
-def test_a_missing_library_refuses_only_what_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_libfaketime_only_the_faults_that_need_it_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(faketime, "obstacle", lambda: "libfaketime is not installed")
     assert families("etcd", "everything") >= OUTSIDE
     assert "links" in families("maelstrom", "everything")

@@ -83,7 +83,9 @@ def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str,
     ("target", "leaders", "held"),
     [("leader", "ab", [True]), ("leader", "aa", [False]), ("any", "", [False]), ("follower", "a", [])],
 )
-def test_a_run_without_a_failover_says_so(target: str, leaders: str, held: list[bool]) -> None:
+def test_the_failover_assumption_fails_if_leader_faults_caused_no_leader_change(
+    target: str, leaders: str, held: list[bool]
+) -> None:
     assert [each.held for each in assumptions.failover([(fault(1, "pause", 0, 1, target), "")], leaders)] == held
 
 
@@ -124,25 +126,25 @@ def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() ->
     )
 
 
-def test_faults_that_a_standing_clock_put_off_do_not_come_all_at_once() -> None:
+def test_faults_keep_their_spacing_after_the_runs_clock_has_stalled() -> None:
     faults = [fault(1, "pause", 2.0, 1.0, "leader"), fault(2, "pause", 4.0, 1.0, "leader")]
     records, _ = tormented(faults, still_s=(1.0, 9.0))
     assert [round(of(records, number, Phase.INJECT).began_s, 3) for number in (1, 2)] == [2.0, 4.0]
 
 
-def test_two_faults_never_have_the_same_node_for_themselves() -> None:
+def test_two_overlapping_pauses_never_hit_the_same_node() -> None:
     faults = [fault(number, "pause", 1.0, 2.0, "leader") for number in (1, 2)]
     records, _ = tormented(faults)
     assert of(records, 1, Phase.INJECT).nodes != of(records, 2, Phase.INJECT).nodes
 
 
-def test_a_cut_may_meet_anything() -> None:
+def test_a_link_cut_may_overlap_a_pause_of_the_leader() -> None:
     records, system = tormented([fault(1, "pause", 1.0, 2.0, "leader"), fault(2, "isolate-leader", 1.1, 1.0, "leader")])
     assert of(records, 2, Phase.PROBE).fired is True
     assert not system.cuts
 
 
-def test_when_nobody_is_free_the_fault_does_not_fire() -> None:
+def test_a_fault_does_not_fire_when_other_faults_occupy_every_node() -> None:
     records, _ = tormented([fault(1, "kill-all", 1.0, 9.0, "all"), fault(2, "kill", 1.2, 0.5, "any")])
     refused = of(records, 2, Phase.INJECT)
     assert refused.fired is False
@@ -150,7 +152,7 @@ def test_when_nobody_is_free_the_fault_does_not_fire() -> None:
     assert [record.phase for record in records if record.fault == 2] == [Phase.INJECT]
 
 
-def test_an_outage_that_had_to_queue_waits_until_all_are_back() -> None:
+def test_a_queued_kill_all_waits_until_all_nodes_are_running_again() -> None:
     """Both are due when everybody is there; the second finds them free before they have started again."""
 
     class Slow(FakeSystem):
@@ -167,7 +169,7 @@ def test_an_outage_that_had_to_queue_waits_until_all_are_back() -> None:
     assert found == [{"running"}, {"running"}]
 
 
-def test_a_refused_change_is_recorded_and_what_was_begun_is_mended() -> None:
+def test_a_refused_membership_change_is_recorded_and_its_partial_work_is_undone() -> None:
     system = FakeSystem(3, 1)
     faults = [fault(1, "kill-all", 1.0, 20.0, "all"), fault(2, "add", 1.5, 1.0)]
     records, system = tormented(faults, system)
@@ -186,7 +188,7 @@ def test_the_same_fault_hits_the_same_nodes_again() -> None:
     assert first.links == again.links
 
 
-def test_a_fault_spares_the_nodes_that_are_leaving() -> None:
+def test_a_fault_avoids_nodes_that_are_leaving() -> None:
     pause = Fault(number=1, kind="pause", start_s=1, duration_s=1, targets=("follower", "follower"))
     records, _ = tormented([pause], leaving=["n2", "n3", "n4"])
     assert {node for record in records for node in record.nodes} == {"n1", "n5"}

@@ -44,7 +44,7 @@ class Restarted(FakeSystem):
         )
 
 
-def test_a_node_that_a_person_restarted_may_begin_with_less() -> None:
+def test_a_manually_restarted_node_may_report_less_progress_without_a_violation() -> None:
     async def body() -> None:
         world = World(Restarted(3, 1), Links(None))
         observer = Observer(world, world.clock, lambda _: None, lambda: None)
@@ -56,7 +56,7 @@ def test_a_node_that_a_person_restarted_may_begin_with_less() -> None:
     run(body())
 
 
-def test_an_older_word_never_comes_behind_a_newer_one() -> None:
+def test_overlapping_polls_deliver_their_samples_in_order() -> None:
     """Two looks that overlap, heard in the wrong order, were a false alarm: a disk that seemed to have forgotten."""
 
     async def body() -> list[int]:

@@ -13,7 +13,7 @@ from dkv_harness.history.records import Validity
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("read", "validity"), [("v2999", Validity.VALID), ("v7", Validity.INVALID)])
-async def test_every_event_is_judged(read: str, validity: Validity) -> None:
+async def test_the_checker_subprocess_judges_every_event_of_a_large_history(read: str, validity: Validity) -> None:
     checker = SubprocessChecker()
     operations = [*(("write", f"v{number}", f"v{number}") for number in range(3000)), ("read", None, read)]
     for at_s, (f, sent, got) in enumerate(operations):

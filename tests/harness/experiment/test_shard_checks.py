@@ -23,7 +23,7 @@ def flaws(checks: list[Check]) -> str:
     return "; ".join(check.sentence for check in checks if check.validity is not Validity.VALID)
 
 
-def test_a_sound_cluster_is_at_rest() -> None:
+def test_a_healthy_sharded_cluster_passes_the_final_checks() -> None:
     assert flaws(at_rest(TABLE, samples(), 60)) == ""
 
 
@@ -39,11 +39,11 @@ def test_a_sound_cluster_is_at_rest() -> None:
         ("n3", {"applied": 6}, "in group 2 n3 is at index 6 and n2 at 7"),
     ],
 )
-def test_a_flawed_replica_is_not(node: str, change: dict[str, Any], said: str) -> None:
+def test_a_faulty_replica_fails_the_final_shard_checks(node: str, change: dict[str, Any], said: str) -> None:
     assert said in flaws(at_rest(TABLE, samples((node, 2), **change), 60))
 
 
-def test_evenness_is_counted_and_not_believed() -> None:
+def test_uneven_slot_counts_fail_the_check_unless_balancing_is_off() -> None:
     uneven = replace(TABLE, slots=(2, *TABLE.slots[1:]))
     said = "group 2 has 65 slots and group 1 has 63"
     assert said in flaws(at_rest(uneven, samples(), 60))
@@ -66,7 +66,9 @@ def test_leaderships_need_not_be_even_while_the_balancer_avoids_a_node() -> None
         (10, 2, 1, "the epoch of slot 0 fell from 2 to 1 with version 10 of the table"),
     ],
 )
-def test_epochs_grow_although_a_copy_may_be_old(version: int, group: int, epoch: int, said: str) -> None:
+def test_slot_epochs_must_grow_but_an_older_table_copy_is_tolerated(
+    version: int, group: int, epoch: int, said: str
+) -> None:
     epochs = Epochs()
     epochs.feed(TABLE, 1.0)
     epochs.feed(replace(TABLE, version=version, slots=(group, *TABLE.slots[1:]), epochs=(epoch, *TABLE.epochs[1:])), 2)
@@ -82,7 +84,7 @@ def test_epochs_grow_although_a_copy_may_be_old(version: int, group: int, epoch:
         ({"digest": "other"}, ["committed prefix"]),
     ],
 )
-def test_each_group_keeps_rafts_rules_for_itself(change: dict[str, Any], names: list[str]) -> None:
+def test_raft_invariants_are_checked_separately_for_each_group(change: dict[str, Any], names: list[str]) -> None:
     invariants = Invariants()
     for sample in (*samples(), *samples(("n3", 2), **change)):
         invariants.feed(sample, 1)
@@ -90,7 +92,7 @@ def test_each_group_keeps_rafts_rules_for_itself(change: dict[str, Any], names: 
     assert all(check.sentence.startswith("in group 2, ") for check in invariants.violations.values())
 
 
-def test_only_the_revisions_of_one_key_are_compared() -> None:
+def test_revision_order_by_key_compares_only_revisions_of_the_same_key() -> None:
     order = Order(by_key=True)
     for key, revision in (("a", 9), ("b", 3), ("b", 4)):
         order.acknowledged(order.before(key), key, revision, "n1")
@@ -99,7 +101,7 @@ def test_only_the_revisions_of_one_key_are_compared() -> None:
     assert order.check().validity is Validity.INVALID
 
 
-def test_a_marker_stays_as_it_was_written_until_it_expires() -> None:
+def test_a_marker_key_must_keep_its_revision_until_it_expires() -> None:
     lasting, mortal = (Marker("m", is_mortal, revision=5) for is_mortal in (False, True))
     assert [lasting.read("m", 5), lasting.repeated(5), mortal.read("m", 5), mortal.read(None, 0)] == [""] * 4
     assert "at revision 6" in lasting.read("m", 6)
@@ -108,7 +110,7 @@ def test_a_marker_stays_as_it_was_written_until_it_expires() -> None:
     assert "had expired and is back" in mortal.read("m", 5)
 
 
-def test_faults_of_shards_are_planned_only_where_they_can_happen() -> None:
+def test_shard_faults_are_planned_only_for_layouts_that_allow_them() -> None:
     def kinds(words: str, groups: int, replicas: int | None = None) -> set[str]:
         return set(asked(words, tuple(Ability), 5, Layout(groups, replicas)))
 

@@ -13,7 +13,7 @@ def node(name, time_s=1.0, **fields):
     return NodeSample(time_s=time_s, node=name, process="running", **AT_REST | fields)
 
 
-def test_different_voters_are_named():
+def test_a_follower_whose_voters_differ_from_the_leaders_is_a_violation():
     (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=OTHERS)], Onsets())
     assert check.validity is Validity.INVALID
     assert check.sentence == "at index 9 n2 names the voters n1, n2, n3, but the leader n1 names n1, n2"
@@ -30,30 +30,30 @@ def test_order_of_voters_is_ignored():
     [{"last": 10}, {"commit": 8, "applied": 8, "last": 8}, {"commit": 8}],
     ids=["uncommitted change", "behind", "entry replaced between status and digest"],
 )
-def test_different_logs_are_not_compared(roles, fields):
+def test_voters_are_not_compared_between_nodes_with_different_logs(roles, fields):
     (check,) = equal_voters([node("n1", role=roles[0]), node("n2", role=roles[1], voters=OTHERS, **fields)], Onsets())
     assert check.why_not_run
 
 
-def test_new_replicas_are_not_compared_with_each_other():
+def test_voters_of_new_replicas_are_not_compared_with_each_other():
     empty = {"commit": 2, "applied": 2, "last": 2}
     (check,) = equal_voters([node("n1", role="leader"), node("n2", **empty), node("n3", voters=(), **empty)], Onsets())
     assert check.why_not_run
 
 
 @pytest.mark.parametrize(("group", "validity"), [(2, Validity.INVALID), (3, Validity.VALID)])
-def test_groups_are_compared_separately(group, validity):
+def test_voters_are_compared_separately_for_each_group(group, validity):
     leader = ReplicaSample(group=2, **AT_REST | {"role": "leader"})
     follower = ReplicaSample(group=group, **AT_REST | {"voters": OTHERS})
     (check,) = equal_voters([node("n1", role="leader", replicas=(follower,)), node("n2", replicas=(leader,))], Onsets())
     assert check.validity is validity
 
 
-def test_system_without_voters_has_no_check():
+def test_a_system_that_reports_no_voters_gets_no_voter_check():
     assert equal_voters([node("n1", role="leader", voters=()), node("n2", voters=())], Onsets()) == []
 
 
-def test_violation_is_dated_by_the_last_agreement():
+def test_a_voter_mismatch_gets_the_time_of_the_last_agreement():
     onsets = Onsets()
     for time_s, voters in enumerate([OTHERS, OTHERS, ("n1", "n2"), ("n1", "n2")]):
         poll = [node("n1", time_s, role="leader", voters=voters), node("n2", time_s, voters=OTHERS)]
@@ -61,7 +61,7 @@ def test_violation_is_dated_by_the_last_agreement():
     assert equal_voters(poll, onsets)[0].time_s == 1
 
 
-def test_violation_is_not_dated_while_the_node_is_behind():
+def test_a_voter_mismatch_is_dated_no_earlier_than_the_nodes_last_lagging_poll():
     onsets = Onsets()
     for time_s, last in enumerate([5, 5, 5, 9, 9]):
         poll = [node("n1", time_s, role="leader"), node("n2", time_s, voters=OTHERS, last=last)]

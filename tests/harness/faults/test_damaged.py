@@ -46,7 +46,7 @@ def with_damage(samples: dict[str, NodeSample], *names: str, is_checked: bool = 
         ({name: NodeSample(time_s=0.0, node=name, process="dead") for name in FIVE}, (), (), []),
     ],
 )
-def test_the_damaged_stay_a_minority_of_the_smallest_group(
+def test_damage_is_allowed_only_on_a_minority_of_the_smallest_group(
     samples: dict[str, NodeSample], already: tuple[str, ...], leaving: tuple[str, ...], allowed: list[str]
 ) -> None:
     assert with_damage(samples, *already).allowed(["n1", "n2", "n3"], samples, leaving) == allowed
@@ -68,7 +68,9 @@ WHOLE = cluster(second=FIVE[:3])
     ],
     ids=["silent", "no vote", "behind", "no replica", "no vote in a group", "both identities", "no leader"],
 )
-def test_a_node_is_mended_when_it_has_caught_up_as_a_voter_in_all_its_groups(change: dict[str, NodeSample]) -> None:
+def test_a_node_counts_as_repaired_once_it_has_caught_up_as_a_voter_in_all_its_groups(
+    change: dict[str, NodeSample],
+) -> None:
     damaged = with_damage(WHOLE, "n3")
     damaged.see(WHOLE, 0.5)
     assert damaged.counted == {"n3"}, "that look began before the damage"
@@ -78,7 +80,7 @@ def test_a_node_is_mended_when_it_has_caught_up_as_a_voter_in_all_its_groups(cha
     assert damaged.counted == set()
 
 
-def test_a_node_that_may_not_have_read_its_files_counts_for_good() -> None:
+def test_a_node_that_may_not_have_read_its_damaged_files_counts_as_damaged_permanently() -> None:
     samples = cluster(FIVE[:3])
     damaged = with_damage(samples, "n3", is_checked=False)
     damaged.see(samples, 2.0)

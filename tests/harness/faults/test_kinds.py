@@ -25,7 +25,7 @@ from tests.harness.virtual_time import run
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", possible(KINDS, tuple(Ability), 5))
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
+def test_each_fault_kind_can_be_drawn_injected_probed_and_fully_healed(kind: str, seed: int) -> None:
     system = FakeSystem(5, seed)
     fault, injection, fired, during = run(life(kind, seed, system))
     assert not any(node.damaged for node in system.members.values())
@@ -41,14 +41,14 @@ def test_a_fault_from_draw_to_heal(kind: str, seed: int) -> None:
     assert system.leader is not None, "the cluster is whole again"
 
 
-def test_at_least_twenty_kinds_of_every_family() -> None:
+def test_there_are_at_least_thirty_fault_kinds_each_registered_under_its_name() -> None:
     assert len(KINDS) >= 30
     assert all(kind.name == name for name, kind in KINDS.items())
 
 
 @given(st.integers(0, 10**9), st.integers(1, 9), st.sampled_from(list(KINDS)))
 @settings(max_examples=200, deadline=None, derandomize=True)
-def test_draws_are_plain_data_and_repeatable(seed: int, nodes: int, kind: str) -> None:
+def test_drawn_faults_are_plain_data_and_reproducible_from_the_seed(seed: int, nodes: int, kind: str) -> None:
     if not possible([kind], frozenset(Ability), nodes):
         return
     cluster = ClusterShape(nodes)
@@ -74,7 +74,7 @@ def heard(links: set[tuple[str, str]], nodes: int) -> dict[str, set[str]]:
 
 
 @pytest.mark.parametrize("nodes", [4, 5, 6, 7, 9])
-def test_in_a_ring_everybody_sees_another_majority(nodes: int) -> None:
+def test_in_a_ring_partition_each_node_reaches_a_different_majority(nodes: int) -> None:
     links, _, _ = cuts("partition-ring", nodes)
     seen = heard(links, nodes)
     assert all(len(names) > nodes // 2 for names in seen.values())
@@ -83,7 +83,7 @@ def test_in_a_ring_everybody_sees_another_majority(nodes: int) -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5, 7])
-def test_a_bridge_is_seen_by_both_sides(nodes: int) -> None:
+def test_in_a_bridge_partition_only_the_bridge_node_reaches_both_sides(nodes: int) -> None:
     links, hit, _ = cuts("partition-bridge", nodes)
     seen = heard(links, nodes)
     assert len(seen[hit[0]]) == nodes
@@ -101,14 +101,14 @@ def test_a_bridge_is_seen_by_both_sides(nodes: int) -> None:
         ("isolate-follower", 5, 1),
     ],
 )
-def test_sides_are_apart_and_whole(kind: str, nodes: int, side: int) -> None:
+def test_a_partitioned_side_has_the_expected_size_and_reaches_only_itself(kind: str, nodes: int, side: int) -> None:
     links, hit, _ = cuts(kind, nodes)
     assert len(hit) == side
     seen = heard(links, nodes)
     assert all(seen[name] == set(hit) for name in hit)
 
 
-def test_one_way_is_one_way() -> None:
+def test_a_one_way_fault_never_cuts_both_directions_of_a_link() -> None:
     for seed in range(8):
         links, hit, _ = cuts("one-way", 5, seed)
         assert links
@@ -118,7 +118,7 @@ def test_one_way_is_one_way() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
-def test_figure_eight_leaves_two_tails_and_lets_the_older_one_lead_between(count: int) -> None:
+def test_figure_eight_creates_two_uncommitted_log_tails_and_reelects_the_first_leader(count: int) -> None:
     """Which of the fake's nodes leads is chance: of the seeds those count in which it is the first one's turn again."""
     played = 0
     for seed in range(12):
@@ -140,7 +140,7 @@ def test_figure_eight_leaves_two_tails_and_lets_the_older_one_lead_between(count
     assert played >= 3
 
 
-def test_who_is_overtaken_has_a_tail_of_its_own_and_the_next_leader_a_longer_one() -> None:
+def test_the_overtaken_fault_gives_the_old_leader_a_log_tail_and_the_next_a_longer_one() -> None:
     for seed in range(4):
         system, pressed = FakeSystem(3, seed), list[tuple[str, int]]()
         _, injection, fired, during = run(life("overtaken", seed, system, pressed))
@@ -152,7 +152,7 @@ def test_who_is_overtaken_has_a_tail_of_its_own_and_the_next_leader_a_longer_one
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_thin_majority_loses_its_leader_and_nobody_else(count: int) -> None:
+def test_the_thin_majority_fault_kills_only_the_leader(count: int) -> None:
     system, pressed = FakeSystem(count, 1), list[tuple[str, int]]()
     _, injection, fired, during = run(life("thin-majority", 1, system, pressed))
     (leader,) = re.findall(r"n\d", injection.detail)
@@ -163,7 +163,9 @@ def test_a_thin_majority_loses_its_leader_and_nobody_else(count: int) -> None:
 
 
 @pytest.mark.parametrize(("count", "removals"), [(3, 2), (4, 3), (5, 2), (7, 2)])
-def test_a_purge_asks_until_those_that_it_reaches_would_be_a_majority(count: int, removals: int) -> None:
+def test_the_purge_fault_requests_removals_until_the_reachable_nodes_would_be_a_majority(
+    count: int, removals: int
+) -> None:
     system = FakeSystem(count, 1)
     _, injection, fired, _ = run(life("purge", 1, system))
     leader, *removed = re.findall(r"n\d", injection.detail)
@@ -173,7 +175,7 @@ def test_a_purge_asks_until_those_that_it_reaches_would_be_a_majority(count: int
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_lone_witness_led_before_the_one_that_dies(count: int) -> None:
+def test_the_lone_witness_fault_writes_at_one_leader_and_kills_the_next_leader(count: int) -> None:
     system, pressed = FakeSystem(count, 1), list[tuple[str, int]]()
     _, injection, fired, during = run(life("lone-witness", 1, system, pressed))
     first, second = re.findall(r"n\d", injection.detail)
@@ -184,7 +186,7 @@ def test_a_lone_witness_led_before_the_one_that_dies(count: int) -> None:
     assert during.count("dead") == 1, "it waits to be started again"
 
 
-def test_links_are_slow_while_a_member_is_taken_out_slowly() -> None:
+def test_the_slow_remove_fault_delays_links_until_the_member_is_removed() -> None:
     class Watched(FakeSystem):
         async def set_links(self, verb, names, cuts, shapes) -> None:
             await super().set_links(verb, names, cuts, shapes)
@@ -195,7 +197,7 @@ def test_links_are_slow_while_a_member_is_taken_out_slowly() -> None:
     assert [(members, delay_s > 0) for members, delay_s in delays[:2]] == [(3, True), (2, False)]
 
 
-def test_a_hasty_leader_is_cured_of_its_haste_and_the_links_of_their_delay() -> None:
+def test_healing_hasty_leader_restores_the_clock_rate_and_removes_link_delays() -> None:
     system = FakeSystem(3, 1)
     fault, injection, fired, _ = run(life("hasty-leader", 1, system))
     assert fired is True
@@ -205,7 +207,7 @@ def test_a_hasty_leader_is_cured_of_its_haste_and_the_links_of_their_delay() -> 
 
 
 @pytest.mark.parametrize("name", ["figure-eight", "thin-majority", "lone-witness", "purge"])
-def test_some_need_all_nodes(name: str) -> None:
+def test_a_fault_that_needs_all_nodes_is_refused_while_another_fault_uses_one(name: str) -> None:
     async def body() -> None:
         system = FakeSystem(3)
         world = system.target().world(asyncio.get_running_loop().time)
@@ -220,7 +222,7 @@ def test_some_need_all_nodes(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["isolate-follower", "delay", "reset-peers", "slow-cpu"])
-def test_a_fault_that_hits_nothing_has_not_fired(name: str) -> None:
+def test_a_fault_without_any_effect_counts_as_not_fired(name: str) -> None:
     """The links carry nothing and the nodes have no process, although the fault is set."""
 
     async def body() -> bool | None:
@@ -235,13 +237,13 @@ def test_a_fault_that_hits_nothing_has_not_fired(name: str) -> None:
     assert run(body()) is False
 
 
-def test_a_slow_processor_is_given_back() -> None:
+def test_healing_slow_cpu_restores_the_full_cpu_share() -> None:
     system = FakeSystem(3, 1)
     _, injection, _, _ = run(life("slow-cpu", 1, system))
     assert system.told == [f"throttle {injection.nodes[0]} {share}" for share in ("0.1", "1")]
 
 
-def test_words_become_kinds() -> None:
+def test_fault_and_family_names_expand_to_fault_kinds() -> None:
     assert chosen(["all", *BY_NAME_ONLY, "clients", "resets", "slow"]) == tuple(KINDS)
     assert not {"kill-leader", "kill-follower"} & set(chosen(["all", "kill"]))
     assert chosen(["kill"]) == ("kill", "stop", "restart-all", "kill-all", "slow-election", "leader-hunt")
@@ -251,7 +253,7 @@ def test_words_become_kinds() -> None:
         chosen(["flood"])
 
 
-def test_what_was_asked_for_is_not_left_out_in_silence() -> None:
+def test_a_requested_fault_that_is_impossible_is_refused_not_silently_dropped() -> None:
     able = frozenset({Ability.PROCESS})
     assert asked("none", able, 3) == asked("", able, 3) == ()
     assert asked("kill, pause", able, 1) == ("kill", "stop", "restart-all", "kill-all", "pause", "pause-blink")
@@ -263,7 +265,7 @@ def test_what_was_asked_for_is_not_left_out_in_silence() -> None:
 
 
 @pytest.mark.parametrize("word", ["partition", "everything"])
-def test_a_refusal_names_what_the_machine_lacks(word: str) -> None:
+def test_a_refused_faults_message_names_the_missing_tool(word: str) -> None:
     with pytest.raises(UsageError, match=": nft is not installed"):
         asked(word, {Ability.PROCESS}, 3, reasons={Ability.CUT: "nft is not installed"})
 
@@ -277,13 +279,13 @@ def test_a_refusal_names_what_the_machine_lacks(word: str) -> None:
         ("everything", "links,disk,power,corruption,slow"),
     ],
 )
-def test_what_is_on_request_is_no_part_of_all(words: str, more: str) -> None:
+def test_faults_available_only_on_request_are_not_included_in_all(words: str, more: str) -> None:
     able = {Ability.PROCESS, Ability.CUT}
     expected = {*asked("all", able, 3), *chosen(filter(None, more.split(",")))}
     assert set(asked(words, able, 3, on_request={Ability.DISK, Ability.SHAPE})) == expected
 
 
-def test_other_systems_are_damaged_only_if_that_is_named() -> None:
+def test_other_systems_get_corruption_faults_only_if_requested_by_name() -> None:
     able, damaging = frozenset({Ability.PROCESS}), set(chosen(["corruption"]))
     assert damaging <= set(asked("all", frozenset(Ability), 3))
     assert damaging.isdisjoint(asked("all", able, 3))
@@ -299,7 +301,9 @@ def test_a_group_of_two_is_never_damaged(nodes: int, layout: Layout, why: str) -
 
 
 @pytest.mark.parametrize(("count", "away", "first"), [(3, 1, 2), (4, 1, 3), (5, 2, 3)])
-def test_a_damaged_node_starts_first_with_those_that_are_behind(count: int, away: int, first: int) -> None:
+def test_damaged_election_restarts_the_damaged_node_first_with_the_lagging_nodes(
+    count: int, away: int, first: int
+) -> None:
     system = FakeSystem(count, 1)
     _, injection, fired, during = run(life("damaged-election", 1, system))
     behind, later, (victim,) = (set(re.findall(r"n\d", told)) for told in system.told)
@@ -311,7 +315,7 @@ def test_a_damaged_node_starts_first_with_those_that_are_behind(count: int, away
     assert during.count("running") == first
 
 
-def test_only_what_a_system_can_suffer() -> None:
+def test_possible_keeps_only_faults_that_the_systems_abilities_and_size_allow() -> None:
     able = frozenset({Ability.PROCESS, Ability.CUT})
     kinds = possible(chosen(["all"]), able, 5)
     assert "kill" in kinds

@@ -29,7 +29,7 @@ class Heard:
 AB, BA, AC = ("a", "b"), ("b", "a"), ("a", "c")
 
 
-def test_cuts_are_united_and_end_apart() -> None:
+def test_overlapping_cuts_are_combined_and_released_independently() -> None:
     async def body() -> None:
         network = Heard()
         links = Links(network)
@@ -48,7 +48,7 @@ def test_cuts_are_united_and_end_apart() -> None:
     run(body())
 
 
-def test_shapes_are_combined() -> None:
+def test_overlapping_link_shaping_is_combined_and_released_independently() -> None:
     async def body() -> None:
         network = Heard()
         links = Links(network)
@@ -61,13 +61,13 @@ def test_shapes_are_combined() -> None:
     run(body())
 
 
-def test_what_two_shapes_make() -> None:
+def test_combine_merges_the_delay_loss_and_rate_of_two_link_shapes() -> None:
     both = combine(Shape(delay_s=0.1, loss=0.5, rate_bytes_s=100), Shape(jitter_s=0.2, loss=0.5, rate_bytes_s=50))
     assert both == Shape(delay_s=0.1, jitter_s=0.2, loss=0.75, rate_bytes_s=50)
     assert combine(Shape(), Shape()) == Shape()
 
 
-def test_what_two_shapes_make_of_some_messages() -> None:
+def test_combine_merges_the_shapes_for_each_message_type() -> None:
     late, twice = Shape(delay_s=0.1), Shape(duplicate=1.0)
     both = combine(
         Shape(messages={MessageKind.VOTE: late}),

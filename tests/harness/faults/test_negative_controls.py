@@ -73,7 +73,7 @@ async def has_fired(kind, directory, disable):
     return evidence.any_of(record.fired for record in records if record.phase is Phase.PROBE)
 
 
-def test_every_kind_has_a_control():
+def test_every_fault_kind_has_a_negative_control():
     assert {kind for kind, _ in PAIRS} == KINDS.keys()
 
 
@@ -94,14 +94,14 @@ def test_a_kind_fires_only_if_its_injector_works(kind, injector, tmp_path, monke
 
 
 @pytest.mark.parametrize("kind", CONTROLS["shards.move"].split())
-def test_a_move_that_outlasts_its_request_neither_fires_nor_counts_against_the_run(kind, tmp_path):
+def test_a_move_whose_request_times_out_is_undecided_rather_than_fired_or_failed(kind, tmp_path):
     async def time_out(*_):
         raise Undecided("the move goes on")
 
     assert run(has_fired(kind, tmp_path, lambda world: setattr(world.shards, "move", time_out))) is None
 
 
-def test_the_delay_of_another_fault_is_no_evidence_of_a_loss():
+def test_another_faults_delay_does_not_count_as_evidence_of_message_loss():
     async def body():
         world = FakeSystem(3).target().world(asyncio.get_running_loop().time)
         was_lost = await evidence.watch_links(world, [("n1", "n2")], Shape(loss=0.5))
@@ -114,7 +114,7 @@ def test_the_delay_of_another_fault_is_no_evidence_of_a_loss():
 
 
 @pytest.mark.parametrize(("felt_s", "fired", "held_s"), [(0, True, 0), (1, True, 1), (9, False, HOLD_S)])
-def test_a_fault_is_held_until_it_is_felt_within_a_limit(felt_s, fired, held_s):
+def test_a_fault_is_held_until_it_has_an_effect_or_a_time_limit_passes(felt_s, fired, held_s):
     records = []
 
     async def body():

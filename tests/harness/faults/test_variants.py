@@ -23,12 +23,12 @@ from tests.harness.virtual_time import run
         ("power-loss", {"leader", "follower", "all"}),
     ],
 )
-def test_consecutive_turns_reach_every_role(kind, roles):
+def test_consecutive_draws_of_a_fault_kind_target_every_role(kind, roles):
     drafts = [draw_in_turn(KINDS[kind], random.Random(turn), ClusterShape(3), turn) for turn in range(len(roles))]
     assert {draft.targets[0] for draft in drafts} == roles
 
 
-def test_slow_leader_restarts_with_a_bare_majority():
+def test_power_loss_with_slow_disks_first_restarts_only_a_bare_majority():
     system = FakeSystem(5)
     _, _, _, during = run(life("power-loss-slow-disks", 1, system, turn=0))
     assert sorted(during) == ["dead"] * 2 + ["running"] * 3

@@ -40,13 +40,15 @@ def view(leader: str = "n2") -> Survey:
         (("leader",), NODES, [set()]),
     ],
 )
-def test_who_is_meant(roles: tuple[str, ...], taken: tuple[str, ...], allowed: list[set[str]]) -> None:
+def test_roles_resolve_to_distinct_nodes_among_the_allowed_ones(
+    roles: tuple[str, ...], taken: tuple[str, ...], allowed: list[set[str]]
+) -> None:
     for seed in range(20):
         chosen = resolve(roles, view(), taken, random.Random(seed))
         assert set(chosen) in allowed
         assert len(chosen) == len(set(chosen))
 
 
-def test_the_role_leader_means_the_claimant_also_while_it_is_cut_off() -> None:
+def test_the_leader_role_resolves_to_the_self_declared_leader_even_while_it_is_cut_off() -> None:
     survey = replace(view(), cuts=around(["n2"], NODES))
     assert (survey.leader, resolve(("leader",), survey, (), random.Random(1))) == (None, ("n2",))

@@ -45,20 +45,20 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("text", "values"), READ.items())
-def test_values(text: str, values: list[Any]) -> None:
+def test_edn_text_is_parsed_to_the_expected_values_and_types(text: str, values: list[Any]) -> None:
     found = list(read_all(text))
     assert found == values
     assert [type(value) for value in found] == [Map if type(value) is dict else type(value) for value in values]
 
 
 @pytest.mark.parametrize(("text", "reason"), REFUSED.items())
-def test_what_is_wrong_is_refused_with_its_line(text: str, reason: str) -> None:
+def test_malformed_edn_is_refused_with_its_line_number(text: str, reason: str) -> None:
     with pytest.raises(EdnError, match=reason):
         list(read_all(text))
 
 
 @pytest.mark.slow
-def test_depth_exhausts_nothing() -> None:
+def test_deeply_nested_edn_is_parsed_without_exhausting_the_stack() -> None:
     deep = 50_000
     (value,) = read_all("[" * deep + "]" * deep, levels_max=deep)
     depth = 0
@@ -86,14 +86,14 @@ def written(value: Any) -> str:
 @settings(derandomize=True, max_examples=200, deadline=None)
 @given(st.lists(VALUES, max_size=5))
 @pytest.mark.slow
-def test_what_is_written_is_read(values: list[Any]) -> None:
+def test_values_written_as_edn_are_read_back_unchanged(values: list[Any]) -> None:
     assert list(read_all(" ".join(map(written, values)))) == values
 
 
 @settings(derandomize=True, max_examples=500, deadline=None)
 @given(st.text(alphabet="[](){}#_:^\"\\;'a1 /.\n-N", max_size=30))
 @pytest.mark.slow
-def test_no_text_does_anything_but_read_or_be_refused(text: str) -> None:
+def test_arbitrary_text_is_either_parsed_or_refused_with_a_line_number(text: str) -> None:
     refusals = []
     try:
         list(read_all(text))

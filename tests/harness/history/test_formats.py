@@ -181,7 +181,7 @@ TABLE: dict[str, tuple[str, list[tuple[Any, ...]]]] = {
 
 
 @pytest.mark.parametrize(("text", "rows"), TABLE.values(), ids=TABLE)
-def test_formats(text: str, rows: list[tuple[Any, ...]]) -> None:
+def test_each_history_format_is_parsed_into_the_expected_operations(text: str, rows: list[tuple[Any, ...]]) -> None:
     assert [row(operation) for operation in read(text)] == rows
 
 
@@ -206,30 +206,32 @@ SAVED: dict[str, Callable[[str], bytes]] = {
 @pytest.mark.parametrize(
     "text", [OWN, EDN_LINES, LOG, WORDS, JSON_LINES], ids=["ours", "EDN", "log", "history.txt", "JSON"]
 )
-def test_a_file_is_what_it_was_however_it_was_saved(text: str, save: Callable[[str], bytes]) -> None:
+def test_a_history_gives_the_same_operations_however_its_file_was_saved(
+    text: str, save: Callable[[str], bytes]
+) -> None:
     saved = save(text)
     history = files.parse(saved if isinstance(saved, bytes) else saved.encode())
     assert [row(operation) for operation in pair(history.events)] == [row(operation) for operation in read(text)]
 
 
-def test_a_legacy_code_page_is_named_with_its_line() -> None:
+def test_a_file_that_is_not_utf_8_is_refused_with_the_line_of_the_bad_byte() -> None:
     with pytest.raises(HistoryError, match=r"line 2 is not text in UTF-8.*0xe4.*save the file as UTF-8"):
         files.parse(OWN.encode("latin-1"))
 
 
 @pytest.mark.parametrize("text", [OWN, JSON_LINES], ids=["ours", "JSON"])
-def test_numbers_that_became_texts_are_numbers(text: str) -> None:
+def test_quoted_process_time_and_version_numbers_are_parsed_as_numbers(text: str) -> None:
     quoted = re.sub(r'("(?:process|time|time_s|version)": ?)([\d.]+)', r'\1"\2"', text)
     assert quoted.count('"0"') == 2
     assert list(files.parse(quoted.encode()).events) == list(files.parse(text.encode()).events)
 
 
-def test_comments_are_passed_over() -> None:
+def test_comment_lines_in_a_json_history_are_ignored() -> None:
     commented = "// before the kill\n" + JSON_LINES.replace("\n", "\n  // and on\n", 1)
     assert [row(operation) for operation in read(commented)] == [row(operation) for operation in read(JSON_LINES)]
 
 
-def test_keys_are_called_as_the_file_writes_them() -> None:
+def test_keys_of_any_type_are_named_in_the_notation_of_the_history_file() -> None:
     keys = {'"accounts"': "accounts", "[:accounts 7]": "[:accounts 7]", ":a": ":a", "{:a #{1}}": "{:a #{1}}", "7": "7"}
     text = "".join(f"{{:process {n} :type :invoke :f :write :key {key} :value 1}}\n" for n, key in enumerate(keys))
     assert [operation.key for operation in read(text)] == list(keys.values())
@@ -237,7 +239,7 @@ def test_keys_are_called_as_the_file_writes_them() -> None:
     assert [operation.key for operation in read(text)] == ['["accounts", 7]']
 
 
-def test_a_number_and_its_text_are_two_keys() -> None:
+def test_a_numeric_key_and_the_same_digits_as_a_string_are_different_keys() -> None:
     text = "".join(
         f'{{"process":{n},"type":"invoke","f":"write","key":{key},"value":1}}\n' for n, key in enumerate([7, '"7"', 7])
     )
@@ -251,7 +253,7 @@ WRITTEN_WHEN_THEY_ENDED = """{:process 0 :type :invoke :f :write :value 1 :time 
 """
 
 
-def test_rows_that_stand_in_no_order_are_put_into_that_of_their_times() -> None:
+def test_rows_that_are_out_of_order_are_sorted_by_their_timestamps() -> None:
     history = files.parse(WRITTEN_WHEN_THEY_ENDED.encode())
     assert history.format == "EDN in the order of its times"
     assert [(operation.invoked, operation.returned) for operation in pair(history.events)] == [(0, 3), (1, 2)]
@@ -260,7 +262,7 @@ def test_rows_that_stand_in_no_order_are_put_into_that_of_their_times() -> None:
 @pytest.mark.parametrize(
     ("old", "new"), [("20000000", "40000000"), (":process", ":index 0 :process"), (":time 2", ":at 2")]
 )
-def test_rows_whose_order_may_be_trusted_are_left_as_they_are(old: str, new: str) -> None:
+def test_rows_are_not_sorted_by_timestamp_if_the_file_order_can_be_trusted(old: str, new: str) -> None:
     history = files.parse(WRITTEN_WHEN_THEY_ENDED.replace(old, new).replace("30000000", "41000000").encode())
     assert history.format == "EDN"
     assert [(operation.invoked, operation.returned) for operation in pair(history.events)] == [(0, 1), (2, 3)]
@@ -283,7 +285,9 @@ TOLD: dict[str, tuple[str, Callable[[int], object], float]] = {
 
 
 @pytest.mark.parametrize(("name", "tell", "took_s"), TOLD.values(), ids=TOLD)
-def test_times_decide_however_they_are_told(name: str, tell: Callable[[int], object], took_s: float) -> None:
+def test_rows_are_sorted_by_timestamp_in_every_time_notation(
+    name: str, tell: Callable[[int], object], took_s: float
+) -> None:
     rows = [
         {"process": process, "type": type, "f": f, "value": value, name: tell(at)}
         for process, f, value, begin, end in CLIENT_BY_CLIENT
@@ -304,7 +308,7 @@ def timed(*rows: tuple[int, str, object, object]) -> str:
     )
 
 
-def test_what_ends_and_begins_at_one_moment_overlaps() -> None:
+def test_operations_of_different_clients_overlap_if_one_ends_when_the_other_begins() -> None:
     """But one client does one thing after the other, also within a moment."""
     text = timed(
         *((0, "invoke", 1, 10), (0, "ok", 1, 20), (0, "invoke", 2, 20), (0, "ok", 2, 30)),
@@ -318,28 +322,28 @@ def test_what_ends_and_begins_at_one_moment_overlaps() -> None:
     assert not history.loose
 
 
-def test_a_client_with_a_name_is_called_by_it() -> None:
+def test_a_process_name_given_as_a_string_becomes_the_node_of_its_operation() -> None:
     (operation,) = read('{"process":"alice","type":"invoke","f":"read"}\n{"process":"alice","type":"ok","f":"read"}')
     assert operation.node == "alice"
 
 
-def test_the_lines_of_a_log_stand_in_their_order() -> None:
+def test_jepsen_log_lines_keep_their_file_order_despite_their_timestamps() -> None:
     late = NUMBERED_LOG.replace("10:00:01,250", "10:00:00,100")
     assert files.parse(late.encode()).format == "Jepsen log"
     assert [operation.returned for operation in read(late)] == [1]
 
 
-def test_a_log_tells_the_time() -> None:
+def test_jepsen_log_timestamps_become_the_invoke_and_return_times() -> None:
     (operation,) = read(NUMBERED_LOG)
     assert (operation.invoke_s, operation.return_s) == (0.0, 0.5)
 
 
 @pytest.mark.parametrize("text", [WORDS, VECTORS, NUMBERED_LOG])
-def test_a_failed_cas_means_the_same_in_all_files_of_a_run(text: str) -> None:
+def test_a_failed_cas_is_parsed_without_an_error_in_every_file_format_of_a_run(text: str) -> None:
     assert read(text)[-1].error is None
 
 
-def test_a_failed_cas_is_an_observation_in_the_old_log_only() -> None:
+def test_a_failed_cas_counts_as_a_mismatch_only_in_the_old_jepsen_log_format() -> None:
     assert read(LOG)[1].error == MISMATCH
     assert read(EDN_LINES)[1].error == "timeout"
 
@@ -349,7 +353,7 @@ def test_a_failed_cas_that_timed_out_is_of_unknown_outcome() -> None:
     assert read(text)[0].type is INFO
 
 
-def test_times_are_nanoseconds() -> None:
+def test_edn_timestamps_are_read_as_nanoseconds() -> None:
     assert (read(EDN_LINES)[0].invoke_s, read(EDN_LINES)[0].return_s) == (0.001, 0.002)
 
 
@@ -380,7 +384,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("text", "reason"), REFUSED.items())
-def test_what_could_mean_anything_is_refused(text: str, reason: str) -> None:
+def test_an_ambiguous_history_is_refused_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(HistoryError, match=reason):
         read(text)
 
@@ -393,7 +397,7 @@ EVENTS = [
 ]
 
 
-def test_ours_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_a_history_in_the_native_format_is_read_back_as_it_was_written(tmp_path: Path) -> None:
     path = tmp_path / "any.name"
     files.write(path, Header(workload="register", system="dkv", seed=7), EVENTS)
     history = files.read(path)
@@ -401,7 +405,7 @@ def test_ours_is_read_as_it_was_written(tmp_path: Path) -> None:
     assert list(history.events) == EVENTS
 
 
-def test_every_cut_of_the_last_line_is_passed_over(tmp_path: Path) -> None:
+def test_a_last_line_that_is_truncated_at_any_byte_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     files.write(path, Header(), EVENTS)
     whole = path.read_bytes()
@@ -411,7 +415,7 @@ def test_every_cut_of_the_last_line_is_passed_over(tmp_path: Path) -> None:
     assert list(files.parse(whole[:-1]).events) == EVENTS
 
 
-def test_a_broken_line_in_the_middle_is_not() -> None:
+def test_a_truncated_line_in_the_middle_of_a_history_is_refused() -> None:
     rows = [
         b'{"format":"dkv-history","version":1}',
         b'{"process":0,"ty',
@@ -423,7 +427,9 @@ def test_a_broken_line_in_the_middle_is_not() -> None:
 
 
 @pytest.mark.parametrize("block_characters", [1, 150, 10_000])
-def test_blocks_of_lines_do_not_show(block_characters: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parsed_events_and_error_lines_do_not_depend_on_the_block_size(
+    block_characters: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(lines, "BLOCK_CHARACTERS", block_characters)
     files.write(tmp_path / "history", Header(), EVENTS)
     header, a, b, c, d = (tmp_path / "history").read_bytes().splitlines(keepends=True)
@@ -437,7 +443,7 @@ def test_blocks_of_lines_do_not_show(block_characters: int, tmp_path: Path, monk
             files.parse(header + a + b + broken + d)
 
 
-def test_a_process_that_vanished_leaves_an_operation_of_unknown_outcome() -> None:
+def test_an_invocation_without_a_completion_has_an_unknown_outcome() -> None:
     (operation,) = pair(EVENTS[:1])
     assert (operation.type, operation.returned, operation.return_s) == (INFO, NEVER, None)
 
@@ -453,6 +459,6 @@ def test_decimal_commas_are_read_as_points(moments: str, delimiter: str) -> None
 
 
 @pytest.mark.parametrize("moments", ["998 999 1,000 1,001", "998,5 999 1.000 1.001", "1,5 2 3 1,000,000"])
-def test_times_that_may_have_thousands_are_refused(moments: str) -> None:
+def test_times_that_may_contain_thousands_separators_are_refused(moments: str) -> None:
     with pytest.raises(HistoryError, match="is not a time"):
         read(TWO_CALLS.format(*moments.split()))

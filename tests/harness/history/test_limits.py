@@ -35,14 +35,14 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     "token", ["a" * 500, "1" * 500, '"' + "a " * 250 + '"', '"' + '\\" ' * 200], ids=lambda t: t[:3]
 )
 @pytest.mark.parametrize("form", [*FORMATS.values(), "%s"], ids=[*FORMATS, "none"])
-def test_an_endless_token_is_refused_with_its_line_and_the_limit(small: None, form: str, token: str) -> None:
+def test_an_overlong_token_is_refused_with_its_line_number_and_the_limit(small: None, form: str, token: str) -> None:
     line = 1 + form.partition("%s")[0].count("\n")
     with pytest.raises(HistoryError, match=rf"line {line} has .* more than [14]00 characters, which is the limit"):
         files.parse((form % token).encode())
 
 
 @pytest.mark.parametrize("name", ["EDN", "JSON"])
-def test_a_history_in_one_line_has_no_limit_and_a_token_may_reach_its_own(small: None, name: str) -> None:
+def test_a_single_line_history_is_limited_only_by_the_length_of_each_token(small: None, name: str) -> None:
     def history(characters: int) -> bytes:
         rows = [FORMATS[name].strip() % json.dumps("; [" + "a" * (size - 5)) for size in (*range(5, 99), characters, 5)]
         return f"[{','.join(rows)}]".encode()
@@ -52,14 +52,14 @@ def test_a_history_in_one_line_has_no_limit_and_a_token_may_reach_its_own(small:
         files.parse(history(102))
 
 
-def test_a_quote_in_a_comment_or_a_character_begins_no_string(small: None) -> None:
+def test_a_quote_in_an_edn_comment_or_character_literal_does_not_open_a_string(small: None) -> None:
     rows = FORMATS["EDN"] % 1 * 20
     assert len(files.parse(f'; 5" disk\n{rows}{FORMATS["EDN"] % (chr(92) + chr(34))}{rows}'.encode()).events) == 41
 
 
 @pytest.mark.parametrize("form", FORMATS.values(), ids=FORMATS)
 @pytest.mark.slow
-def test_the_largest_value_of_dkv_is_read(form: str) -> None:
+def test_a_value_of_the_maximum_size_that_dkv_allows_can_be_parsed(form: str) -> None:
     value = "a" * VALUE_BYTES_MOST
     assert len(json.dumps("\0" * VALUE_BYTES_MOST)) < limits.TOKEN_CHARACTERS_MAX
     assert files.parse((form % f'"{value}"').encode()).events[0].value == value
@@ -67,7 +67,9 @@ def test_the_largest_value_of_dkv_is_read(form: str) -> None:
 
 @pytest.mark.parametrize("levels", [limits.LEVELS_MAX, 400, 900, 100_000])
 @pytest.mark.parametrize("form", FORMATS.values(), ids=FORMATS)
-def test_a_deep_value_is_judged_or_refused_by_its_limit(form: str, levels: int, tmp_path: Path) -> None:
+def test_a_deeply_nested_value_is_checked_or_refused_for_exceeding_the_depth_limit(
+    form: str, levels: int, tmp_path: Path
+) -> None:
     invoke = form % ("[" * levels + "]" * levels)
     (tmp_path / "history").write_text(invoke + invoke.splitlines()[-1].replace("invoke", "ok") + "\n")
     verdict = checking.check_file(tmp_path / "history")
@@ -75,7 +77,7 @@ def test_a_deep_value_is_judged_or_refused_by_its_limit(form: str, levels: int, 
 
 
 @pytest.mark.parametrize("steps", ["[:append 1 10] [:r 2%s]", "[:r 2%s]"])
-def test_a_read_without_its_nil_is_the_same_read(steps: str) -> None:
+def test_a_transaction_read_is_parsed_the_same_with_or_without_its_nil_placeholder(steps: str) -> None:
     rows = "{:process 0 :type :invoke :f :txn :value [%s]} {:process 0 :type :ok :f :txn :value [%s]}"
     short, long = (files.parse((rows % (steps % nil, steps % " [20]")).encode()) for nil in ("", " nil"))
     assert short.events == long.events
@@ -86,7 +88,7 @@ def test_a_read_without_its_nil_is_the_same_read(steps: str) -> None:
     [limits.WHOLE_TOKENS, edn.TOKEN, files.EDN_START, jepsen.PREAMBLE],
     ids=["limits", "edn", "files", "jepsen"],
 )
-def test_a_possessive_group_keeps_nothing_of_a_failed_repetition(pattern: re.Pattern[str]) -> None:
+def test_possessive_regex_groups_match_the_same_spans_as_greedy_groups(pattern: re.Pattern[str]) -> None:
     """Python before 3.11.5 may, unless the group is atomic. It gets greedy groups right, so they are the reference."""
     greedy = re.compile(pattern.pattern.replace(")*+", ")*"), pattern.flags)
     assert greedy != pattern
@@ -95,7 +97,7 @@ def test_a_possessive_group_keeps_nothing_of_a_failed_repetition(pattern: re.Pat
         assert (found and found.regs) == (expected and expected.regs), text
 
 
-def test_an_endless_number_is_refused() -> None:
+def test_a_number_of_more_than_4300_characters_is_refused() -> None:
     with pytest.raises(HistoryError, match="line 1: a number has more than 4,300 characters"):
         files.parse((FORMATS["EDN"] % ("1" * 5000)).encode())
 

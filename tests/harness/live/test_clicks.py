@@ -22,6 +22,8 @@ from dkv_harness.live.dashboard import Command
         ("heal", "add", False),
     ],
 )
-def test_conflicts(clicked: str, running: str, waits: bool) -> None:
+def test_a_clicked_command_waits_only_for_a_running_command_that_conflicts_with_it(
+    clicked: str, running: str, waits: bool
+) -> None:
     one, other = (Command(verb, tuple(nodes)) for verb, *nodes in (clicked.split(), running.split()))
     assert conflict(one, [other]) == (f"`{running}` is still running" if waits else "")

@@ -43,7 +43,7 @@ def troubled(code: str, *, serves: bool) -> Poll:
         (troubled("no_vote", serves=False), Condition.IMPAIRED, "no vote"),
     ],
 )
-def test_only_the_node_in_trouble_has_its_colour(seen: Poll, standing: Condition, trouble: str) -> None:
+def test_only_the_row_of_a_failing_node_is_red(seen: Poll, standing: Condition, trouble: str) -> None:
     well = (Condition.WELL, "")
     assert [(card.standing, card.trouble) for card in cards(seen)] == [well, well, (standing, trouble)]
     rows = table(Timeline().see(seen), 100, 5)[1:4]
@@ -52,7 +52,7 @@ def test_only_the_node_in_trouble_has_its_colour(seen: Poll, standing: Condition
 
 
 @pytest.mark.parametrize(("role", "standing"), [("leader", Condition.FAILING), ("follower", Condition.IMPAIRED)])
-def test_a_node_without_a_leader_is_red_only_if_there_is_one(role: str, standing: Condition) -> None:
+def test_a_node_that_knows_no_leader_is_red_only_if_the_cluster_has_a_leader(role: str, standing: Condition) -> None:
     seen = troubled("no_leader", serves=False)
     first, *others = seen.survey.members
     members = (replace(first, status=status("n1", None, role=role)), *others)
@@ -65,7 +65,7 @@ def test_a_leader_of_an_older_term_is_not_shown_as_the_leader() -> None:
 
 
 @pytest.mark.parametrize("package", ["live", "report"])
-def test_no_term_has_the_colour_of_trouble(package: str) -> None:
+def test_no_raft_term_is_drawn_in_a_colour_near_red_or_amber(package: str) -> None:
     assets = resources.files(f"dkv_harness.{package}") / "assets"
     colours = re.findall(r"--term-\d: #(\w{6});", theme.stylesheet())
     assert any(f"TERM_COLOURS = {len(colours)};" in each.read_text() for each in assets.iterdir())

@@ -23,7 +23,7 @@ dkv_raft_commit_duration_seconds_bucket{{le="+Inf"}} {sets}.0
 """
 
 
-def test_the_difference_of_two_readings_is_what_clients_got() -> None:
+def test_throughput_and_latency_come_from_the_difference_of_two_counter_readings() -> None:
     before = {"n1": read(exposition(100, 5, 0), 10.0), "n2": read(exposition(50, 0, 0), 10.0)}
     after = {"n1": read(exposition(300, 25, 0), 12.0), "n2": read(exposition(50, 0, 0), 12.0)}
     found = traffic(before, after)
@@ -34,12 +34,12 @@ def test_the_difference_of_two_readings_is_what_clients_got() -> None:
     assert route.pace.p50_s == pytest.approx(0.0005)
 
 
-def test_a_node_that_was_started_again_counts_from_nothing() -> None:
+def test_the_counters_of_a_restarted_node_are_counted_from_zero() -> None:
     before, after = {"n1": read(exposition(1000, 0, 0), 10.0)}, {"n1": read(exposition(20, 0, 0), 12.0)}
     assert traffic(before, after).writes.per_s == 10
 
 
-def test_a_node_that_was_read_once_tells_nothing() -> None:
+def test_a_single_reading_of_the_counters_of_a_node_gives_no_traffic() -> None:
     reading = {"n1": read(exposition(1000, 0, 0), 10.0)}
     assert traffic({}, reading) == traffic(reading, reading)
     assert traffic({}, reading).routes == ()
@@ -56,5 +56,5 @@ def test_a_node_that_was_read_once_tells_nothing() -> None:
         ({}, 0.5, None),
     ],
 )
-def test_quantiles(buckets: Buckets, share: float, seconds: float | None) -> None:
+def test_quantiles_are_estimated_from_histogram_buckets(buckets: Buckets, share: float, seconds: float | None) -> None:
     assert quantile(buckets, share) == (None if seconds is None else pytest.approx(seconds))

@@ -28,7 +28,7 @@ def drawn(width: int, height: int, nodes: int = 3, cut_off: str = "n2") -> list[
 
 @pytest.mark.parametrize("nodes", [3, 9, 40])
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (100, 30), (120, 40), (60, 15), (200, 60)])
-def test_it_never_needs_more_room_than_there_is(width: int, height: int, nodes: int) -> None:
+def test_the_frame_fits_the_width_and_height_of_the_terminal(width: int, height: int, nodes: int) -> None:
     lines = drawn(width, height, nodes)
     assert len(lines) <= height
     assert max(map(len, lines)) <= width
@@ -37,7 +37,7 @@ def test_it_never_needs_more_room_than_there_is(width: int, height: int, nodes: 
     assert any(line.startswith("n2 ") for line in lines)
 
 
-def test_a_node_is_a_row_with_its_log_and_its_leaderships() -> None:
+def test_the_row_of_a_node_shows_its_state_log_bar_and_leadership_timeline() -> None:
     rows = {line[:2]: line for line in drawn(100, 30, cut_off="n1") if line[:2] in NAMES}
     assert rows["n1"].split()[:3] == ["n1", "killed", "–"]
     assert "━" in rows["n1"]
@@ -48,7 +48,7 @@ def test_a_node_is_a_row_with_its_log_and_its_leaderships() -> None:
     assert "█" not in {line[:2]: line for line in drawn(80, 24)}["n3"]
 
 
-def test_the_gap_is_told_and_the_feed_begins_with_the_newest() -> None:
+def test_the_frame_shows_the_time_without_a_leader_and_the_newest_event_first() -> None:
     lines = drawn(100, 30)
     assert "without a leader: 51.0 s (0 s ago)" in lines
     feed = [line[10:] for line in lines if line[2:3] == ":"]
@@ -64,7 +64,7 @@ def troubled(name: str) -> NodeStatus:
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
+def test_the_headline_and_the_event_feed_name_the_cause_of_a_degraded_cluster(width: int) -> None:
     timeline = Timeline()
     timeline.see(poll(1_000_000))
     dashboard = timeline.see(poll(1_000_001, statuses={"n2": troubled("n2")}))
@@ -75,7 +75,7 @@ def test_the_answer_and_the_feed_name_the_cause(width: int) -> None:
     assert lines[-2 - len(dashboard.happenings[:-1]) :][0].endswith(FULL.message)
 
 
-def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
+def test_long_or_unusual_node_names_are_shown_in_full_and_keep_columns_aligned() -> None:
     """What turns a line round or moves the cursor is made visible; a combining mark takes no cell of its own."""
     names = ("n1", "no\u0308de-with-a-long-name", "n3\u202e\x1b[2J")
     dashboard = Timeline().see(poll(1_000_000))
@@ -88,7 +88,7 @@ def test_names_stand_whole_and_in_line_whatever_is_in_them() -> None:
 
 
 @pytest.mark.parametrize("width", [40, 60, 80])
-def test_no_sentence_loses_its_end(width: int) -> None:
+def test_long_messages_are_wrapped_instead_of_truncated(width: int) -> None:
     names = tuple(f"n{number}" for number in range(1, 7))
     timeline = Timeline()
     timeline.see(poll(1_000_000, names=names))
@@ -101,7 +101,7 @@ def test_no_sentence_loses_its_end(width: int) -> None:
     assert FULL.message in " ".join(text.split())
 
 
-def test_of_many_nodes_the_leader_and_the_failed_are_shown() -> None:
+def test_the_leader_and_failed_nodes_are_shown_when_not_all_nodes_fit_the_screen() -> None:
     names = tuple(f"n{number}" for number in range(1, 26))
     dashboard = Timeline().see(poll(1_000_000, "n24", ended={"n20": State.KILLED}, names=names))
     lines = [line.plain for line in frame(dashboard, 80, 24)]

@@ -54,7 +54,9 @@ BY_NAME = {"Host": "localhost:8000", "Origin": "http://localhost:8000", "X-DKV-T
         ("POST", {"Host": "127.0.0.1:8000", "X-DKV-Token": "secret"}, False),
     ],
 )
-def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bool) -> None:
+def test_the_server_admits_or_refuses_a_request_by_its_method_and_headers(
+    method: str, headers: dict[str, str], admitted: bool
+) -> None:
     assert (refusal(method, headers, "secret") is None) == admitted
 
 
@@ -76,7 +78,7 @@ def test_whom_the_gate_admits(method: str, headers: dict[str, str], admitted: bo
         (Command("remove", ("leader",)), False),
     ],
 )
-def test_what_can_be_done_from_the_page(command: Command, allowed: bool) -> None:
+def test_only_allowed_commands_can_be_run_from_the_page(command: Command, allowed: bool) -> None:
     if allowed:
         check(command, ["n1", "n2"])
     else:
@@ -84,7 +86,7 @@ def test_what_can_be_done_from_the_page(command: Command, allowed: bool) -> None
             check(command, ["n1", "n2"])
 
 
-def test_the_page_asks_nothing_of_any_network_and_takes_no_word_for_markup() -> None:
+def test_the_page_forbids_network_requests_and_escapes_markup_in_its_data() -> None:
     assets = {**dict.fromkeys((*ASSETS, LOGO), ""), "page.html": "%%nonce%%|%%first%%|%%script%%"}
     page = render(First(Timeline().see(poll(10)), ["</script><b>"], "t", "s"), "abc", assets)
     nonce, first, _ = page.split("|")
@@ -137,7 +139,7 @@ def served(harness: Harness) -> Iterator[Browser]:
 
 
 @pytest.mark.slow
-def test_several_browsers_look_and_one_acts(harness: Harness) -> None:
+def test_several_browsers_receive_the_dashboard_while_one_sends_commands(harness: Harness) -> None:
     harness.up("3")
     with served(harness) as browser:
         page = browser.page()
@@ -166,7 +168,7 @@ def act(browser: Browser, token: str, looking: list[Generator[dict[str, Any]]]) 
 
 
 @pytest.mark.slow
-def test_a_running_command_shows_progress_and_is_finished_at_the_end(harness: Harness) -> None:
+def test_a_running_command_shows_progress_and_completes_even_if_the_server_stops(harness: Harness) -> None:
     harness.up("3")
     old_pid = harness.node("n2")["pid"]
     restart = {"verb": "restart", "nodes": ["n2"]}
@@ -188,7 +190,7 @@ CARD = "[...document.querySelectorAll('.card')].find(card => card.textContent.st
 
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_buttons_change_the_members(harness: Harness) -> None:
+def test_the_buttons_of_the_page_add_remove_and_restart_nodes(harness: Harness) -> None:
     harness.up("3")
     old_pid = harness.node("n2")["pid"]
 

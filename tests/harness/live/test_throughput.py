@@ -74,7 +74,7 @@ CASES: dict[str, tuple[list[Nodes], list[int | None]]] = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_served_requests(case: str) -> None:
+def test_served_requests_per_second_are_computed_for_each_polling_step(case: str) -> None:
     rounds, served_per_s = CASES[case]
     assert [step.load and step.load.served_per_s for step in steps_of(rounds)] == served_per_s
 
@@ -87,12 +87,12 @@ def test_a_reading_counts_although_its_node_fails_before_the_round_is_evaluated(
     assert [step.load and step.load.served_per_s for step in throughput.steps] == [100, None, 0]
 
 
-def test_old_steps_are_dropped() -> None:
+def test_throughput_steps_older_than_the_retention_time_are_dropped() -> None:
     steps = steps_of([{"n1": number} for number in range(500)])
     assert steps[-1].until_s - steps[0].since_s == KEPT_S
 
 
-def test_what_is_counted() -> None:
+def test_replies_are_counted_as_served_or_failed_by_route_and_status_code() -> None:
     replies = {(KEY, "200"): 100, (KEY, "404"): 20, (KEY, "307"): 50, ("/", "503"): 6, ("/", "429"): 2}
     replies |= {("/join", "200"): 1, ("/v1/watch", "200"): 1, ("/", "400"): 1}
     lines = [

@@ -75,11 +75,13 @@ AROUND_N1, CLAIMING = links.around(["n1"], ["n1", "n2", "n3"]), {"n1": status("n
         "long ago",
     ],
 )
-def test_gaps_without_a_leader(polls: list[Poll], found: list[tuple[float, float, bool, bool]]) -> None:
+def test_periods_without_a_leader_are_derived_from_the_polls(
+    polls: list[Poll], found: list[tuple[float, float, bool, bool]]
+) -> None:
     assert gaps(seen(*polls)) == found
 
 
-def test_a_leadership_is_one_of_a_term() -> None:
+def test_a_new_term_starts_a_new_leadership_period_even_with_the_same_leader() -> None:
     dashboard = seen(poll(10), poll(11), poll(12, "n1", 8), poll(13, "n2", 9))
     assert [(r.leader, r.term, r.since_s, r.until_s) for r in dashboard.reigns] == [
         ("n1", 7, 10, 11),
@@ -88,7 +90,7 @@ def test_a_leadership_is_one_of_a_term() -> None:
     ]
 
 
-def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
+def test_the_event_feed_lists_kills_leader_changes_and_link_faults_in_time_order() -> None:
     cut = links.both_ways(["n2"], ["n3"])
     dashboard = seen(
         poll(10),
@@ -107,7 +109,7 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
     ]
 
 
-def test_members_come_and_go() -> None:
+def test_the_event_feed_reports_added_and_removed_members_and_voters() -> None:
     four = ("n1", "n2", "n3", "n4")
     votes = {"n1": status("n1", "n1", voters=four)}
     dashboard = seen(poll(10), poll(11, names=four), poll(12, names=four, statuses=votes), poll(13))
@@ -119,7 +121,7 @@ def test_members_come_and_go() -> None:
     ]
 
 
-def test_only_opinions_that_last_are_told() -> None:
+def test_a_disagreement_about_leader_or_voters_is_reported_only_if_it_persists() -> None:
     behind = {"n3": status("n3", "n2", 6), "n2": status("n2", "n2", 6)}
     assert seen(poll(10, statuses=behind)).disagreements == ()
     assert seen(poll(10, statuses=behind), poll(11), poll(12, statuses=behind)).disagreements == ()
@@ -133,7 +135,7 @@ def test_only_opinions_that_last_are_told() -> None:
     )
 
 
-def test_other_data_at_an_equal_index_are_told_at_once_and_for_good() -> None:
+def test_different_digests_at_the_same_index_are_reported_at_once_and_permanently() -> None:
     one, other, later = Digest(5, "aa"), Digest(5, "bb"), Digest(6, "cc")
     agreed = seen(poll(10, digests={"n1": one, "n2": later}), poll(11, digests={"n1": later, "n2": later}))
     assert agreed.disagreements == ()
@@ -141,7 +143,7 @@ def test_other_data_at_an_equal_index_are_told_at_once_and_for_good() -> None:
     assert [told.partition(";")[0] for told in differing.disagreements] == ["DIFFERENT DATA at index 5: n1,n2 / n3"]
 
 
-def test_no_cluster_is_a_scene_too() -> None:
+def test_the_dashboard_reports_that_no_cluster_runs_or_that_it_was_stopped() -> None:
     nothing = Poll(11, Survey(()))
     assert seen(nothing).headline == NOTHING
     assert [happening.text for happening in seen(poll(10), nothing, nothing).happenings[1:]] == [
@@ -149,7 +151,7 @@ def test_no_cluster_is_a_scene_too() -> None:
     ]
 
 
-def test_a_card_says_how_a_node_stands_and_a_wire_how_a_link_does() -> None:
+def test_cards_show_the_state_of_each_node_and_wires_the_state_of_each_link() -> None:
     behind = {"n3": status("n3", "n1", 6, applied_index=90, last_index=95)}
     dashboard = seen(poll(10, statuses=behind, ended={"n2": State.DEAD}, cuts=frozenset({("n1", "n3")})))
     cards = {card.name: card for card in dashboard.cards}

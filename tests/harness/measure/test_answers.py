@@ -68,7 +68,7 @@ def three_or_five():
         ([round_of(30), round_of(30, held=False)], "missed in 1 of 2 rounds; FAILED"),
     ],
 )
-def test_answer_says_where_the_requirement_missed(rounds, answer):
+def test_the_summary_line_says_where_the_requirement_was_missed(rounds, answer):
     assert answers.lines(curve_of(rounds)) == [f"nodes 3: {answer}"]
 
 
@@ -82,24 +82,24 @@ def test_answer_says_where_the_requirement_missed(rounds, answer):
         ("slow<1%", 12.345, "slow 12.35%"),
     ],
 )
-def test_answer_gives_the_value_of_the_term_that_missed(term, value, shown):
+def test_the_summary_line_gives_the_measured_value_that_missed_the_requirement(term, value, shown):
     event = EventResult("add", 1, terms={term: TermResult(False, value)})
     result = Result(duration_s=9, all=Requests(), events=(event,), terms={term: False}, held=False)
     assert f"missed in event 1, add ({shown}); FAILED" in answers.lines(curve_of([result]))[0]
 
 
-def test_an_interrupted_curve_has_not_passed():
+def test_an_interrupted_measurement_is_not_reported_as_passed():
     curve = replace(curve_of([round_of(30)]), is_complete=False)
     assert answers.lines(curve) == ["nodes 3: held; interrupted after 1 round"]
 
 
 @pytest.mark.parametrize(("rate_per_s", "has_all"), [(1000, True), (900, False)])
-def test_the_page_needs_the_plot_of_events_if_the_throughput_takes_a_panel(rate_per_s, has_all):
+def test_the_overview_lacks_some_event_charts_if_it_has_a_throughput_panel(rate_per_s, has_all):
     curve = curve_of([round_of(30, 40, rate_per_s=rate_per_s)])
     assert event_charts.are_all_in(charts.overview(curve, ""), curve) is has_all
 
 
-def test_answer_claims_nothing_of_what_was_not_measured():
+def test_the_summary_line_marks_unmeasured_events_and_variants_as_not_measured():
     result = Result(
         duration_s=9,
         all=Requests(),
@@ -114,7 +114,7 @@ def test_answer_claims_nothing_of_what_was_not_measured():
     ]
 
 
-def test_terminal_ends_with_the_answer_and_the_page_begins_with_it(tmp_path, monkeypatch):
+def test_the_summary_comes_last_in_the_terminal_and_first_on_the_html_page(tmp_path, monkeypatch):
     monkeypatch.setattr(plots, "svg", lambda chart: "")
     curve = three_or_five()
     *_, question, three, five = tables.text(curve).splitlines()
@@ -125,7 +125,7 @@ def test_terminal_ends_with_the_answer_and_the_page_begins_with_it(tmp_path, mon
     assert page.index(three) < page.index("<img") < page.index("<table")
 
 
-def test_undisturbed_latency_is_beside_that_of_whole_rounds():
+def test_tables_give_the_undisturbed_latency_beside_that_of_events_and_whole_rounds():
     curve = three_or_five()
     assert [row[:2] + row[-1:] for row in tables.by_event(curve)[1::2]] == [
         ["undisturbed", "3", "30.0"],
@@ -136,12 +136,12 @@ def test_undisturbed_latency_is_beside_that_of_whole_rounds():
     assert (record["undisturbed_missed"], record["event_1_missed"]) == ("", TERM)
 
 
-def test_new_columns_follow_those_of_all_events():
+def test_the_undisturbed_columns_follow_the_columns_of_the_last_event():
     names = [*next(tables.records(curve_of([round_of(30, 40, 45)])))]
     assert names[names.index("greatest_event_2_command_ms") + 1] == "undisturbed_p50_ms"
 
 
-def test_overview_has_the_requirement_the_events_and_the_answer():
+def test_the_overview_chart_shows_the_requirement_the_events_and_the_summary():
     curve = three_or_five()
     overview = charts.overview(curve, "")
     assert [panel.stem for panel in overview.panels] == ["p99_ms", "stall_ms", "command_ms"]
@@ -165,7 +165,7 @@ def test_overview_of_two_factors_has_the_undisturbed_and_the_worst_p99():
 
 
 @pytest.mark.parametrize(("rate_per_s", "is_drawn"), [(998, False), (900, True)])
-def test_overview_has_the_throughput_only_if_a_row_missed_the_rate(rate_per_s, is_drawn):
+def test_overview_has_a_throughput_panel_only_if_a_variant_missed_its_target_rate(rate_per_s, is_drawn):
     overview = charts.overview(curve_of([round_of(30)], [round_of(30, rate_per_s=rate_per_s)]), "")
     assert ("rate" in [panel.stem for panel in overview.panels]) is is_drawn
 
@@ -194,6 +194,6 @@ def test_long_times_are_drawn_in_seconds():
         ("stall<1s was not tested", "stall<2s was not tested", None),
     ],
 )
-def test_warnings_that_differ_only_in_quantities_are_one_line(first, second, merged):
+def test_warnings_that_differ_only_in_their_numbers_are_merged_into_one_line(first, second, merged):
     curve = curve_of([round_of(1, warnings=[first])], [round_of(1, warnings=[second])])
     assert tables.warnings(curve) == (merged or [f"nodes 3, round 1: {first}", f"nodes 5, round 1: {second}"])

@@ -128,7 +128,7 @@ def test_a_wrong_name_or_value_is_refused_before_anything_starts(prepared, tmp_p
     assert not (tmp_path / "out").exists()
 
 
-def test_fixed_factors_reach_every_variant():
+def test_factors_with_a_fixed_value_are_applied_to_every_variant():
     variants = variants_of(["round-trip=0,0.5ms"], {"production": "yes", "groups": "3", "read-share": "90%"})
     assert [each.spec.conditions for each in variants] == ["production", "production, round trip 0.5 ms"]
     assert [each.spec.layout.groups for each in variants] == [3, 3]
@@ -146,13 +146,13 @@ def test_fixed_factors_reach_every_variant():
         ({"run_time": 1}, "2s or more"),
     ],
 )
-def test_impossible_option_of_locust_is_refused(typed, refusal):
+def test_a_locust_option_that_measure_cannot_use_is_refused(typed, refusal):
     with pytest.raises(UsageError, match=refusal):
         LocustWords([], Settings(typed), variants_of(["level=none"], {}))
 
 
 @pytest.mark.parametrize("source", ["typed", "configured"])
-def test_a_search_has_no_events_and_a_round_no_requirement_on_the_limit(source):
+def test_the_limit_search_omits_events_and_the_rounds_omit_the_rate_requirement(source):
     variants = variants_of(["value-size=100,100KB"], {})
     given = {"dkv_events": "kill leader", "dkv_require": "p99<1s,stall<2s,rate>900"}
     words = LocustWords([], Settings(**{source: given}), variants)
@@ -170,7 +170,7 @@ def test_a_search_has_no_events_and_a_round_no_requirement_on_the_limit(source):
 
 
 @pytest.mark.slow
-def test_locust_tells_abbreviated_configured_and_own_flags_apart(tmp_path, monkeypatch):
+def test_locust_settings_are_split_into_command_line_and_configured_values(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("LOCUST_HOST", "http://127.0.0.1:1")
     monkeypatch.setenv("LOCUST_DKV_REQUIRE", "stall<1s")
@@ -201,7 +201,7 @@ def three_values(prepared, out):
     return done
 
 
-def test_rounds_go_in_turn_at_half_of_the_lowest_limit(undrawn, tmp_path):
+def test_rounds_alternate_between_variants_at_half_of_the_lowest_throughput_limit(undrawn, tmp_path):
     three_values(undrawn, tmp_path)
     assert undrawn.asked[3:] == [(n, f"round-{r}", "690") for n, r in ((1, 1), (3, 1), (3, 2), (1, 2))]
 
@@ -219,31 +219,31 @@ def test_table_and_csv_have_medians_and_ranges(undrawn, tmp_path):
     assert [row["p50_ms_ratio"] for row in rows_in(tmp_path)] == ["1.0", "", "3.0"]
 
 
-def test_limit_comes_with_its_requirement_and_advice(undrawn, tmp_path):
+def test_the_throughput_limit_is_printed_with_its_requirement_and_advice(undrawn, tmp_path):
     text = three_values(undrawn, tmp_path).stdout
     assert "The limit is the highest throughput that met p99<100ms." in text
     assert "The limit was the machine, and not the cluster, with nodes 3." in text
     assert "(--cpu 0.2)" in text
 
 
-def test_progress_shows_each_step(undrawn, tmp_path):
+def test_progress_output_shows_each_step_of_the_limit_search(undrawn, tmp_path):
     assert "step     4,000 per second: p50 2.00 ms, p99 2.00 ms, held" in three_values(undrawn, tmp_path).stderr
 
 
-def test_estimate_follows_the_runs_that_have_ended():
+def test_the_remaining_time_is_estimated_from_the_finished_runs():
     estimate = Estimate(3, guess_s=10)
     assert estimate.left_s == 30
     estimate.took_s.append(40)
     assert estimate.left_s == 80
 
 
-def test_curve_is_not_overwritten(undrawn, tmp_path):
+def test_an_output_directory_that_already_holds_results_is_refused(undrawn, tmp_path):
     three_values(undrawn, tmp_path)
     assert measure(tmp_path, "--vary", "nodes=1").exit_code == 64
 
 
 @pytest.mark.slow
-def test_page_and_plots_show_a_failed_value(prepared, tmp_path):
+def test_the_page_and_the_plots_mark_a_variant_that_failed(prepared, tmp_path):
     three_values(prepared, tmp_path)
     assert "n2 has &lt;ended&gt;" in (tmp_path / "report.html").read_text()
     assert {path.stem for path in (tmp_path / "plots").iterdir()} == {"limit", "p50", "p99", "stall", "overview"}
@@ -261,7 +261,7 @@ def test_page_and_plots_show_a_failed_value(prepared, tmp_path):
         ("--vary nodes=1,3 --no-limit", "--dkv-rate", ["500", "500"]),
     ],
 )
-def test_curves_without_a_search(undrawn, tmp_path, words, flag, values):
+def test_measurements_without_a_limit_search_pass_their_load_flag_to_each_run(undrawn, tmp_path, words, flag, values):
     undrawn.outcomes = [round_of(100), round_of(200)]
     assert measure(tmp_path, "--rounds", "1", *words.split()).exit_code == 0
     assert [flags.get(flag) for flags in undrawn.flags] == values
@@ -270,7 +270,9 @@ def test_curves_without_a_search(undrawn, tmp_path, words, flag, values):
 @pytest.mark.parametrize(
     ("count", "configured", "workers"), [(4, {}, None), (8, {}, "5"), (64, {}, "8"), (8, {"processes": 0}, None)]
 )
-def test_free_cores_get_workers(undrawn, tmp_path, monkeypatch, count, configured, workers):
+def test_the_number_of_locust_workers_follows_the_number_of_free_cores(
+    undrawn, tmp_path, monkeypatch, count, configured, workers
+):
     monkeypatch.setattr(commands, "_cores", lambda: count)
     undrawn.settings = Settings(configured=configured)
     undrawn.outcomes = [round_of(100), round_of(200)]
@@ -278,7 +280,7 @@ def test_free_cores_get_workers(undrawn, tmp_path, monkeypatch, count, configure
     assert [flags.get("--processes") for flags in undrawn.flags] == [workers, workers]
 
 
-def test_own_closed_loop_stays_in_one_process():
+def test_a_custom_locustfile_with_a_varied_user_count_gets_no_worker_processes():
     variants = variants_of(["users=1,8"], {})
     assert LocustWords([], Settings(), variants).allows_workers
     assert not LocustWords([], Settings({"locustfile": "mine.py"}), variants).allows_workers
@@ -288,7 +290,7 @@ def test_own_closed_loop_stays_in_one_process():
     ("varied", "typed", "is_given"),
     [("keys=10k,1M", {}, True), ("value-size=1,1MB", {"dkv_keys": 7}, True), ("value-size=1,1MB", {}, False)],
 )
-def test_own_users_get_a_preload_only_for_keys_that_the_user_gave(varied, typed, is_given):
+def test_a_custom_locustfile_gets_preloaded_keys_only_if_the_key_count_was_given(varied, typed, is_given):
     variants = variants_of([varied], {})
     words = LocustWords([], Settings({"locustfile": "mine.py"} | typed), variants)
     of_round = words.for_round(variants[0], Path(), 100, has_limit=False)
@@ -332,7 +334,7 @@ def test_second_factor_has_a_line_for_each_value():
 
 
 @pytest.mark.parametrize(("causes", "cause"), [("disk network disk", "disk"), ("disk network", "unclear")])
-def test_cause_of_a_value_is_that_of_most_rounds(causes, cause):
+def test_the_bottleneck_of_a_variant_is_the_one_diagnosed_in_most_rounds(causes, cause):
     row = Row(*variants_of(["nodes=1"], {}))
     for number, each in enumerate(causes.split()):
         row.add(f"round {number}", round_of(100, diagnosis=Diagnosis(Limiter(each))))
@@ -341,7 +343,7 @@ def test_cause_of_a_value_is_that_of_most_rounds(causes, cause):
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_real_workers_beside_a_locust_conf(tmp_path, monkeypatch):
+def test_measure_runs_real_locust_workers_in_a_directory_with_a_locust_conf(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(commands, "_cores", lambda: 3)
     Path("locust.conf").write_text("dkv-find-limit = true\nhost = http://127.0.0.1:1\ncsv = result\ndkv-keys = 10\n")
@@ -362,7 +364,7 @@ def command(out, *words):
 
 
 @pytest.mark.slow
-def test_a_plain_locustfile_keeps_its_pace_and_finds_the_cluster(tmp_path):
+def test_a_plain_locustfile_keeps_its_own_wait_time_and_finds_the_cluster(tmp_path):
     (tmp_path / "mine.py").write_text(
         "from locust import User, constant, task\n"
         "from dkv.client import Client\n"
@@ -397,7 +399,7 @@ def test_a_plain_locustfile_keeps_its_pace_and_finds_the_cluster(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_user_that_loads_another_cluster_fails_its_value(tmp_path):
+def test_a_variant_fails_if_its_locust_user_sends_the_load_to_another_cluster(tmp_path):
     with serving(SimpleNamespace(answered_s=lambda now_s: now_s)) as url:
         (tmp_path / "mine.py").write_text(
             "from dkv_harness.load.dkv_users import KvUser\n"
@@ -414,7 +416,7 @@ def test_a_user_that_loads_another_cluster_fails_its_value(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.real_starts
-def test_an_interrupt_leaves_no_process_and_keeps_the_limit(tmp_path):
+def test_an_interrupt_leaves_no_process_and_keeps_the_measured_throughput_limit(tmp_path):
     words = ("--dkv-step-time", "0.5", "--dkv-keys", "10", "--dkv-timeout", "1", "--dkv-rate", "20", "-t", "1h")
     with subprocess.Popen(command(tmp_path, "--vary", "level=none", "--", *words), stdout=subprocess.PIPE) as process:
         try:
@@ -435,7 +437,7 @@ def test_an_interrupt_leaves_no_process_and_keeps_the_limit(tmp_path):
     assert (tmp_path / "report.html").exists()
 
 
-def test_each_event_is_shown_by_the_number_of_keys(undrawn, tmp_path, monkeypatch):
+def test_the_results_of_each_event_are_plotted_against_the_number_of_keys(undrawn, tmp_path, monkeypatch):
     drawn = {}
     monkeypatch.setattr(plots, "svg", lambda chart: drawn.update({chart.stem: chart}) or "")
     for keys, recovery_ms in ((10_000, 900), (1_000_000, "never")):

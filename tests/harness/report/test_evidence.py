@@ -28,7 +28,7 @@ def related(check, *operations):
     return related_operations(replace(recording, verdict=verdict([check], [], {})), check)
 
 
-def test_writes_to_the_key_show_the_role_of_their_node():
+def test_earlier_writes_to_the_violated_key_are_listed_with_the_role_of_their_node():
     check = Check(name="linearizability", validity=Validity.INVALID, key="k", time_s=4.0)
     assert related(check, write(1), write(2, key="other"), write(3), write(5)) == [
         "1.000 to 1.100 s  n2 (follower of n1)  k  write v  ok",
@@ -37,13 +37,13 @@ def test_writes_to_the_key_show_the_role_of_their_node():
     ]
 
 
-def test_stall_shows_each_error_of_its_node_once():
+def test_a_progress_violation_lists_each_error_of_the_stalled_node_once():
     check = dated(Check(name="progress", validity=Validity.INVALID), 2.0, ["n2"])
     failures = [write(1, error="OLD"), write(3, error="FULL"), write(4, error="FULL"), write(5, node="n1", error="X")]
     assert related(check, *failures) == ["3.000 to 3.100 s  n2 (leader)  k  write v  fail  FULL"]
 
 
-def test_elements_that_a_read_lacks_are_named():
+def test_the_report_names_the_elements_that_a_read_lacks_from_an_earlier_read():
     results = {1: ["a", "b", "c"], 3: ["a", "c"]}
     reads = [
         Operation(0, "read", "k", None, 0, at, EventType.OK, return_s=at + 1, result=results[at]) for at in results

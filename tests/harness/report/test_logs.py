@@ -78,7 +78,7 @@ def fault(number: int, began_s: float, healed_s: float | None, detail: str = "")
     ]
 
 
-def test_the_follower_notes_what_has_grown(tmp_path: Path) -> None:
+def test_the_log_follower_records_the_sizes_of_only_the_logs_that_have_grown(tmp_path: Path) -> None:
     looks = list[LogSizes]()
     follower = LogFollower(tmp_path, iter([1.0, 2.0]).__next__, looks.append)
     for node in ("n1", "n2"):
@@ -102,13 +102,13 @@ def test_the_follower_notes_what_has_grown(tmp_path: Path) -> None:
         (f"first\n{stamp(10.002)} second\nthird", [10.002, 10.002, 10.01]),
     ],
 )
-def test_a_line_has_its_own_time_only_if_that_can_be_true(text: str, times_s: list[float]) -> None:
+def test_the_timestamp_in_a_log_line_is_used_only_if_it_is_plausible(text: str, times_s: list[float]) -> None:
     lines = excerpt([(10.01, N1, text)]).lines
     assert [line.text for line in lines] == text.splitlines()
     assert [line.time_s for line in lines] == pytest.approx(times_s, abs=1e-5)
 
 
-def test_lines_are_whole_and_in_the_order_of_time() -> None:
+def test_log_lines_are_reassembled_from_pieces_and_sorted_by_time() -> None:
     found = excerpt([(1, N1, "a\nb"), (2, N2, "\x1b[31mc\x1b[0m\r\n\n"), (3, N1, "\udcff\n")], 2)
     assert found == logs.Excerpt((logs.Line(1, "n1", "a"), logs.Line(2, "n2", "c"), logs.Line(3, "n1", "b\\xff")))
 
@@ -123,7 +123,7 @@ def test_lines_are_whole_and_in_the_order_of_time() -> None:
         ("{:type :read}", "{:type :read}"),
     ],
 )
-def test_json_is_shown_as_words(text: str, shown: str) -> None:
+def test_json_log_lines_are_shown_as_readable_text(text: str, shown: str) -> None:
     assert logs.readable(text, "n1") == shown
 
 
@@ -132,7 +132,7 @@ def test_only_the_logs_of_nodes_are_read() -> None:
 
 
 @pytest.mark.parametrize(("moment_s", "first_s", "last_s"), [(500, 426, 525), (999, 900, 999), (0, 0, 99)])
-def test_of_a_long_log_the_lines_around_the_moment_are_kept(
+def test_a_long_log_is_trimmed_to_the_lines_around_the_time_of_interest(
     moment_s: int, first_s: int, last_s: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(logs, "LOG_BYTES_MAX", 101 * (logs.ROW_BYTES + len('"000"')))
@@ -153,14 +153,14 @@ def test_the_page_stays_small_whatever_is_logged(tmp_path: Path) -> None:
     assert (large / files.TEXT).stat().st_size < 20_000
 
 
-def test_a_log_that_was_deleted_is_named(tmp_path: Path) -> None:
+def test_a_deleted_log_is_listed_as_a_gap_in_the_report(tmp_path: Path) -> None:
     run = run_with(tmp_path / "run", [(1, N1, "a\n"), (1, N2, "b\n")], broken_at(1.0))
     (run / "cluster" / "nodes" / N1).unlink()
     told = unpacking.data(files.write(run).read_text("utf-8"))["logs"]
     assert (told["text"], told["gaps"]) == (["b"], [f"{N1}: deleted"])
 
 
-def test_text_and_junit_tell_what_came_before_the_violation(tmp_path: Path) -> None:
+def test_text_and_junit_reports_show_the_log_lines_before_the_violation(tmp_path: Path) -> None:
     written = [
         (0.5, N1, "elected\n"),
         *((1 + number / 100, N1, f"request 3fa{number} failed\n") for number in range(50)),
@@ -209,7 +209,9 @@ LAST MESSAGES BEFORE THE VIOLATION AT 8.000 S
         (Validity.VALID, {}, ""),
     ],
 )
-def test_a_check_without_a_time(validity: Validity, figures: dict[str, float], heading: str, tmp_path: Path) -> None:
+def test_the_log_excerpt_of_a_check_without_a_timestamp_has_the_expected_heading(
+    validity: Validity, figures: dict[str, float], heading: str, tmp_path: Path
+) -> None:
     check = Check(name="crashes", validity=validity)
     run = run_with(tmp_path / "run", [(1, N1, "a\n")], check, fault(1, 4, 5), **figures)
     assert (run / files.TEXT).read_text("utf-8").partition("LAST LOG LINES BEFORE ")[2].split("\n")[0] == heading
@@ -229,7 +231,7 @@ TRACEBACKS = {
 
 
 @pytest.mark.parametrize("traceback", TRACEBACKS.values(), ids=TRACEBACKS)
-def test_the_last_lines_stand_beside_the_innermost_frames(traceback: str, tmp_path: Path) -> None:
+def test_the_report_keeps_the_last_log_lines_and_the_innermost_traceback_frames(traceback: str, tmp_path: Path) -> None:
     run = run_with(tmp_path / "run", [(1, N1, "last words\n"), (2, N1, traceback)], broken_at(2.0))
     plain = (run / files.TEXT).read_text("utf-8")
     assert [words for words in ("last words", "reason", "innermost") if words not in plain] == []
@@ -244,7 +246,7 @@ def test_an_old_traceback_does_not_replace_the_last_lines(tmp_path: Path) -> Non
     assert "innermost" not in plain
 
 
-def test_a_log_stays_text(tmp_path: Path) -> None:
+def test_markup_and_control_characters_in_a_log_are_escaped_in_all_reports(tmp_path: Path) -> None:
     run = run_with(tmp_path / "run", [(1, N1, f"{HOSTILE}\x1b]0;x\x07\u202e\ufffe\n")], broken_at(1.0))
     page, plain = ((run / name).read_text("utf-8") for name in (files.PAGE, files.TEXT))
     assert (page.count("<script"), page.count("<!--")) == (2, 0)
@@ -266,7 +268,7 @@ def test_a_log_stays_text(tmp_path: Path) -> None:
         ("", "12 21 13 31 23 32", "all links among n1 n2 n3"),
     ],
 )
-def test_a_fault_is_told_with_both_ends_of_its_links(nodes: str, links: str, told: str) -> None:
+def test_a_fault_is_described_with_both_ends_of_its_links(nodes: str, links: str, told: str) -> None:
     pairs = tuple((f"n{link[0]}", f"n{link[1]}") for link in links.split())
     assert summary.where(Band(1, "cut", 0, 0, None, tuple(nodes.split()), pairs)) == told
 
@@ -313,7 +315,7 @@ def test_the_page_opens_at_the_violation_and_filters_the_lines(tmp_path: Path) -
     asyncio.run(look())
 
 
-def test_lasting_problem_shows_what_followed_its_onset(tmp_path: Path) -> None:
+def test_a_lasting_problem_is_reported_with_the_faults_and_logs_after_its_onset(tmp_path: Path) -> None:
     written = [(2.5, N1, "the disk failed\n"), *((60.0 + n, N1, f"late {'x' * n}\n") for n in range(30))]
     faults = [record for number in range(9) for record in fault(number, 2.2 + number, 3.0 + number)]
     run = run_with(tmp_path, written, dated(broken_at(None), 2.0), faults)
@@ -322,14 +324,14 @@ def test_lasting_problem_shows_what_followed_its_onset(tmp_path: Path) -> None:
     assert "FIRST LOG LINES AFTER THE ONSET AT 2.000 S\n  n1\n     2.500 s  the disk failed\n" in shown
 
 
-def test_a_restart_does_not_displace_a_line_on_storage(tmp_path: Path) -> None:
+def test_startup_log_lines_do_not_push_a_storage_warning_out_of_the_report(tmp_path: Path) -> None:
     damage = "segment-4 is damaged logger=dkv.raft.storage"
     written = [(1.0, N1, f"{damage}\n"), *((2.0 + n, N1, f"starting {'x' * n}\n") for n in range(30))]
     shown = (run_with(tmp_path, written, broken_at(40.0)) / files.TEXT).read_text("utf-8")
     assert f"MEMBERSHIP BEFORE THE VIOLATION AT 40.000 S\n  n1\n     1.000 s  {damage}\n" in shown
 
 
-def test_a_violation_at_another_time_has_its_own_lines(tmp_path: Path) -> None:
+def test_another_violation_gets_its_own_log_excerpt_only_if_it_is_distant_in_time(tmp_path: Path) -> None:
     times_s = {"near": 2.5, "far": 9.0}
     others = [Check(name=name, validity=Validity.INVALID, time_s=time_s) for name, time_s in times_s.items()]
     run = run_with(tmp_path, [(8.0, N1, "late\n")], broken_at(2.0), others=others)

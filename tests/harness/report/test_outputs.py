@@ -30,7 +30,7 @@ def told(run: Path) -> str:
 
 
 @pytest.mark.slow
-def test_text_begins_with_the_answer(runs: Path) -> None:
+def test_the_text_report_begins_with_the_verdict(runs: Path) -> None:
     lines = told(runs / "violation").splitlines()
     assert lines[0] == "VIOLATION"
     assert lines[1].startswith("n4 returned ")
@@ -38,7 +38,7 @@ def test_text_begins_with_the_answer(runs: Path) -> None:
 
 
 @pytest.mark.slow
-def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
+def test_the_text_report_has_all_sections_the_replay_command_and_the_fault_counts(runs: Path) -> None:
     found = told(runs / "violation")
     headings = [line.split(" AT ")[0] for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
@@ -51,7 +51,7 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_sub_history_lines_up(runs: Path) -> None:
+def test_the_columns_and_time_bars_of_the_violating_operations_are_aligned(runs: Path) -> None:
     lines = told(runs / "violation").splitlines()
     start = lines.index("SUB-HISTORY OF LINEARIZABILITY")
     head, *rows = lines[start + 2 : start + 6]
@@ -63,7 +63,7 @@ def test_the_sub_history_lines_up(runs: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_headline_leaves_the_assumptions_to_their_own_place(runs: Path) -> None:
+def test_the_headline_omits_the_failed_assumptions_of_the_verdict(runs: Path) -> None:
     run = recording(runs / "valid")
     [wrong] = [one for one in run.verdict.assumptions if not one.held]
     long = msgspec.structs.replace(run.verdict, sentence=f"All is well ({wrong.name}: {wrong.sentence}; more: of it)")
@@ -80,7 +80,7 @@ def operation(invoke_s: float, return_s: float | None, type: EventType = EventTy
     return Operation(0, "read", "k", None, 0, invoke_s, type, return_s=return_s)
 
 
-def test_bars_show_what_overlaps_and_what_has_no_end() -> None:
+def test_time_bars_show_overlapping_operations_and_operations_without_an_end() -> None:
     these = [operation(0, 2), operation(1, 3, EventType.INFO), operation(2.5, 4)]
     assert [bar.rstrip() for bar in text.overlap(these)] == [
         "[=====]",
@@ -100,11 +100,11 @@ def test_bars_show_what_overlaps_and_what_has_no_end() -> None:
         (30, "30.0 s"),
     ],
 )
-def test_durations_have_three_digits(seconds: float, expected: str) -> None:
+def test_durations_are_formatted_with_three_significant_digits(seconds: float, expected: str) -> None:
     assert duration(seconds) == expected
 
 
-def test_a_terminal_gets_no_commands_from_a_run(tmp_path: Path) -> None:
+def test_terminal_escape_sequences_from_a_run_are_escaped_in_the_text_report(tmp_path: Path) -> None:
     hostile(tmp_path / "run")
     files.write(tmp_path / "run")
     assert "\x1b" not in told(tmp_path / "run")
@@ -115,7 +115,9 @@ def test_a_terminal_gets_no_commands_from_a_run(tmp_path: Path) -> None:
     ("kind", "failures", "errors"), [("valid", 0, 0), ("violation", 1, 0), ("unknown", 0, 1), ("empty", 0, 1)]
 )
 @pytest.mark.slow
-def test_junit_counts(runs: Path, kind: str, failures: int, errors: int) -> None:
+def test_junit_totals_match_its_test_cases_failures_and_errors(
+    runs: Path, kind: str, failures: int, errors: int
+) -> None:
     suite = ElementTree.parse(runs / kind / files.JUNIT).getroot()
     cases = suite.findall("testcase")
     assert suite.tag == "testsuite"
@@ -128,7 +130,7 @@ def test_junit_counts(runs: Path, kind: str, failures: int, errors: int) -> None
     assert cases
 
 
-def test_a_check_that_was_not_run_does_not_pass_for_valid() -> None:
+def test_a_check_that_was_not_run_is_reported_as_skipped_instead_of_valid() -> None:
     checks = [Check(name="gossip converges", validity=Validity.VALID, detail={"not applicable": "too slow"})]
     verdict = {"validity": "valid", "sentence": "", "checks": checks, "assumptions": [], "statistics": {}}
     run = parse("run", {"verdict.json": msgspec.json.encode(verdict)})
@@ -139,7 +141,7 @@ def test_a_check_that_was_not_run_does_not_pass_for_valid() -> None:
 
 
 @pytest.mark.slow
-def test_junit_tells_the_sentence_and_the_run(runs: Path) -> None:
+def test_junit_contains_the_violation_message_and_the_seed_system_and_command(runs: Path) -> None:
     suite = ElementTree.parse(runs / "violation" / files.JUNIT).getroot()
     [failure] = suite.findall("testcase/failure")
     properties = {found.get("name"): found.get("value") for found in suite.findall("properties/property")}
@@ -149,7 +151,7 @@ def test_junit_tells_the_sentence_and_the_run(runs: Path) -> None:
     assert properties["command"] == "dkv-harness chaos --nodes 5 --time 30 --seed 42"
 
 
-def test_junit_is_xml_whatever_a_run_says(tmp_path: Path) -> None:
+def test_junit_stays_valid_xml_when_a_run_contains_control_characters(tmp_path: Path) -> None:
     hostile(tmp_path / "run")
     suite = ElementTree.fromstring(text.render_junit(recording(tmp_path / "run"), ""))
     [failure] = suite.findall("testcase/failure")
@@ -170,7 +172,7 @@ def fault(phase: Phase, at_s: float, fired: bool | None = None, detail: str = ""
         ([fault(Phase.INJECT, 1, False, "taken")], 1.5, False),
     ],
 )
-def test_bands_join_the_phases_of_a_fault(
+def test_the_records_of_one_fault_are_merged_into_one_time_band(
     records: list[FaultRecord], healed_s: float | None, fired: bool | None
 ) -> None:
     [band] = bands(records)
@@ -178,7 +180,7 @@ def test_bands_join_the_phases_of_a_fault(
 
 
 @pytest.mark.slow
-def test_torn_ends_of_files_are_passed_over(runs: Path) -> None:
+def test_a_truncated_last_line_of_a_run_file_is_ignored(runs: Path) -> None:
     whole = {path.name: path.read_bytes() for path in (runs / "valid").glob("*.jsonl")}
     torn = {name: content[:-9] for name, content in whole.items()}
     assert len(parse("run", torn).operations) == len(parse("run", whole).operations)
@@ -193,12 +195,12 @@ def test_torn_ends_of_files_are_passed_over(runs: Path) -> None:
         ("history.jsonl", b'{"format":"dkv-history","version":99}\n'),
     ],
 )
-def test_a_file_that_is_none_of_ours_is_refused_by_name(name: str, content: bytes) -> None:
+def test_a_run_file_with_foreign_content_is_refused_with_its_name(name: str, content: bytes) -> None:
     with pytest.raises(Refused, match=name):
         parse("run", {name: content})
 
 
-def test_the_verb(tmp_path: Path) -> None:
+def test_the_report_command_writes_the_page_and_fails_on_a_directory_without_a_run(tmp_path: Path) -> None:
     synthetic.write(tmp_path / "run", duration_s=3)
     done = CliRunner().invoke(report, [str(tmp_path / "run")])
     assert done.exit_code == 0

@@ -26,7 +26,7 @@ def page(run: Path) -> str:
 
 
 @pytest.mark.slow
-def test_twenty_thousand_operations_are_less_than_three_megabytes(runs: Path) -> None:
+def test_the_page_of_twenty_thousand_operations_is_smaller_than_three_megabytes(runs: Path) -> None:
     assert len(recording(runs / "large").operations) >= 20_000
     assert (runs / "large" / files.PAGE).stat().st_size < 3 * MEGABYTE
 
@@ -55,7 +55,7 @@ def test_every_operation_is_in_the_page(runs: Path, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["violation", "empty", "etcd"])
 @pytest.mark.slow
-def test_the_page_asks_nothing_of_a_network(runs: Path, kind: str) -> None:
+def test_the_page_makes_no_network_requests(runs: Path, kind: str) -> None:
     markup = re.sub(
         r'<script type="application/json".*?</script>|<noscript>.*?</noscript>', "", page(runs / kind), flags=re.S
     )
@@ -66,7 +66,7 @@ def test_the_page_asks_nothing_of_a_network(runs: Path, kind: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_row_of_a_removed_node_ends(tmp_path: Path) -> None:
+def test_the_page_records_when_a_node_was_removed(tmp_path: Path) -> None:
     synthetic.write(tmp_path / "run")
     nodes = tmp_path / "run" / "nodes.jsonl"
     samples = [msgspec.json.decode(line, type=NodeSample) for line in nodes.read_bytes().splitlines()]
@@ -86,7 +86,7 @@ def test_the_same_run_gives_the_same_page(runs: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_violation_is_told_with_its_operations(runs: Path) -> None:
+def test_the_page_contains_the_violation_with_its_operations(runs: Path) -> None:
     told = unpacking.data(page(runs / "violation"))
     [story] = told["stories"]
     names, packed = told["names"], told["operations"]
@@ -98,13 +98,13 @@ def test_the_violation_is_told_with_its_operations(runs: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_that_was_never_judged_says_so(runs: Path) -> None:
+def test_the_page_of_a_run_without_a_verdict_says_that_none_was_written(runs: Path) -> None:
     told = unpacking.data(page(runs / "empty"))
     assert told["answer"]["validity"] == "unknown"
     assert "No verdict was written" in told["answer"]["sentence"]
 
 
-def test_what_comes_out_of_a_run_is_never_markup(tmp_path: Path) -> None:
+def test_text_from_a_run_is_never_embedded_in_the_page_as_markup(tmp_path: Path) -> None:
     hostile(tmp_path / "run")
     files.write(tmp_path / "run")
     text = page(tmp_path / "run")
@@ -118,7 +118,7 @@ def test_what_comes_out_of_a_run_is_never_markup(tmp_path: Path) -> None:
     assert told["answer"]["sentence"] == HOSTILE
 
 
-def test_a_key_turns_no_line_round(tmp_path: Path) -> None:
+def test_a_right_to_left_override_in_a_key_is_escaped_in_the_reports(tmp_path: Path) -> None:
     """Neither where scripts run nor where they do not: there all text comes through ``appearance.js``."""
     key = "k\u202eelbaziraenil"
     check = Check(name="linearizable", validity=Validity.INVALID, sentence=f"n1 returned 1 for key {key}", key=key)
@@ -140,7 +140,7 @@ def operation(process: int, invoke_s: float, return_s: float | None, type: Event
     return Operation(process, "read", "k", None, 0, invoke_s, type, return_s=return_s)
 
 
-def test_a_client_keeps_its_row_when_it_goes_on_under_a_new_number() -> None:
+def test_a_client_keeps_its_row_when_it_continues_under_a_new_process_number() -> None:
     told = [
         operation(0, 0.0, 1.0),
         operation(1, 0.1, 2.0, EventType.INFO),
@@ -153,11 +153,11 @@ def test_a_client_keeps_its_row_when_it_goes_on_under_a_new_number() -> None:
 
 
 @pytest.mark.slow
-def test_rows_are_as_many_as_the_clients(runs: Path) -> None:
+def test_the_page_has_one_row_for_each_client(runs: Path) -> None:
     assert set(client_rows(recording(runs / "large").operations).values()) == set(range(16))
 
 
-def test_lists_that_grow_cost_what_was_added() -> None:
+def test_growing_lists_are_stored_compactly_as_differences() -> None:
     values = page_module.Values(unordered=False)
     lists = [list(range(length)) for length in range(300)]
     numbers = [values.number(one, "k") for one in lists]
@@ -165,7 +165,7 @@ def test_lists_that_grow_cost_what_was_added() -> None:
     assert len(json.dumps(values.table.rows)) < 20_000
 
 
-def test_lists_that_do_not_resemble_one_another_are_told_by_their_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dissimilar_long_lists_are_stored_as_their_length_and_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_module, "SPLICED_ELEMENTS_MAX", 50)
     values = page_module.Values(unordered=False)
     values.number(list(range(40)), "k")
@@ -174,7 +174,7 @@ def test_lists_that_do_not_resemble_one_another_are_told_by_their_ends(monkeypat
     assert row["ends"][-1] == 139
 
 
-def test_a_set_has_no_order() -> None:
+def test_sets_with_the_same_elements_in_another_order_are_stored_once() -> None:
     values = page_module.Values(unordered=True)
     assert values.number(list(range(20)), "k") == values.number(list(reversed(range(20))), "k")
 

@@ -39,14 +39,14 @@ def test_percentile_is_the_nearest_rank(values: list[float], share: float, expec
 
 
 @given(st.lists(st.floats(0, 1e3), min_size=1), st.floats(0.01, 1))
-def test_a_percentile_was_measured_and_covers_its_share(values: list[float], share: float) -> None:
+def test_a_percentile_is_one_of_the_values_and_covers_its_share_of_them(values: list[float], share: float) -> None:
     ordered = sorted(values)
     found = statistics.percentile(ordered, share)
     assert found in ordered
     assert sum(value <= found for value in ordered) >= share * len(ordered) - 1e-9
 
 
-def test_latency_counts_only_what_is_ok() -> None:
+def test_latency_counts_only_successful_operations() -> None:
     told = [
         operation(0, 0.25),
         operation(0, 0.5, f="write"),
@@ -68,11 +68,13 @@ def test_latency_counts_only_what_is_ok() -> None:
         ([operation(0, 1, EventType.FAIL, error="NO_LEADER")], 0.0),
     ],
 )
-def test_availability_is_the_share_that_was_answered(told: list[Operation], expected: float | None) -> None:
+def test_availability_is_the_share_of_operations_that_were_answered(
+    told: list[Operation], expected: float | None
+) -> None:
     assert statistics.availability(told) == expected
 
 
-def test_the_longest_silence_counts_the_ends_of_the_run() -> None:
+def test_the_longest_gap_without_a_success_may_reach_the_start_or_end_of_the_run() -> None:
     told = [operation(0, 1.0), operation(1, 1.5), operation(2, 4.0, EventType.INFO)]
     assert statistics.longest_silence(told, 5.0) == Gap(1.5, 5.0)
     assert statistics.longest_silence([], 5.0) == Gap(0.0, 5.0)
@@ -84,7 +86,7 @@ def look(time_s: float, *claims: tuple[str, str, int]) -> list[NodeSample]:
     ]
 
 
-def test_gaps_begin_and_end_with_looks() -> None:
+def test_leaderless_periods_begin_and_end_at_the_times_of_status_samples() -> None:
     samples = [
         *look(0.0, ("n1", "leader", 1), ("n2", "follower", 1)),
         *look(0.1, ("n1", "", 0), ("n2", "follower", 1)),
@@ -96,7 +98,7 @@ def test_gaps_begin_and_end_with_looks() -> None:
     assert statistics.leaderless([], 0.9) == ()
 
 
-def test_a_node_is_removed_where_a_look_finds_it_no_more() -> None:
+def test_a_node_counts_as_removed_from_the_poll_in_which_it_disappears_for_good() -> None:
     looks = {0.1: "n1 n2 n3", 0.2: "n1 n3", 0.3: "n1 n2 n3 n4", 0.4: "n1 n2 n4", 0.5: "n1 n2"}
     samples = [
         NodeSample(time_s=at, node=node, process="dead") for at, names in looks.items() for node in names.split()
@@ -105,7 +107,7 @@ def test_a_node_is_removed_where_a_look_finds_it_no_more() -> None:
     assert statistics.removals([]) == {}
 
 
-def test_nodes_of_one_look_may_be_seen_at_slightly_different_times() -> None:
+def test_samples_with_slightly_different_times_are_grouped_into_one_polling_round() -> None:
     samples = [*look(0.0, ("n1", "follower", 2)), *look(0.003, ("n2", "leader", 2)), *look(0.1, ("n1", "follower", 2))]
     assert [len(one) for one in statistics.rounds(samples)] == [2, 1]
 
@@ -122,7 +124,7 @@ def band(set_s: float, healed_s: float | None) -> Band:
         (band(9.0, 9.5), Recovery(0, None, None)),
     ],
 )
-def test_recovery_asks_operations_that_began_after_it(fault: Band, expected: Recovery) -> None:
+def test_recovery_time_counts_only_operations_that_began_after_the_fault(fault: Band, expected: Recovery) -> None:
     told = [
         operation(0.5, 1.25),  # was on its way when the fault was set: proves nothing
         operation(1.0, 3.0, process=1),

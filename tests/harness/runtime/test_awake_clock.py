@@ -13,7 +13,7 @@ from dkv_harness.runtime.awake_clock import BEAT_S, GAP_S, AwakeClock, is_heard
 from tests.harness.virtual_time import run
 
 
-def test_it_stands_still_while_the_machine_does() -> None:
+def test_the_awake_clock_does_not_count_time_in_which_the_machine_was_frozen() -> None:
     machine_s = [100.0, 100.5, 101.5, 400.0, 400.5]
     times = iter(machine_s)
     clock = AwakeClock(lambda: next(times))
@@ -21,7 +21,7 @@ def test_it_stands_still_while_the_machine_does() -> None:
     assert told == [100.5, 101.5, 101.5 + GAP_S, 102.0 + GAP_S]
 
 
-def test_time_that_was_lost_is_known_once() -> None:
+def test_a_jump_of_the_clock_is_recorded_as_lost_time_exactly_once() -> None:
     async def body() -> None:
         jumped_s = 0.0
         loop = asyncio.get_running_loop()
@@ -40,7 +40,7 @@ def test_time_that_was_lost_is_known_once() -> None:
     run(body())
 
 
-def test_silence_is_counted_in_beats_and_not_by_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_is_heard_measures_its_timeout_in_poll_intervals_instead_of_clock_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """However long a beat took: a process that stands still wakes up in the midst of one."""
     left = [[], [], [], [(0, select.POLLIN)]]
 
@@ -59,7 +59,7 @@ def test_silence_is_counted_in_beats_and_not_by_the_clock(monkeypatch: pytest.Mo
         end.close()
 
 
-def test_words_and_an_end_are_heard() -> None:
+def test_is_heard_is_true_when_data_arrives_or_the_peer_closes_the_socket() -> None:
     ours, theirs = socket.socketpair()
     with ours:
         assert not is_heard(ours, BEAT_S)
@@ -70,7 +70,7 @@ def test_words_and_an_end_are_heard() -> None:
         assert is_heard(ours, BEAT_S)
 
 
-def test_it_is_told() -> None:
+def test_time_lost_to_a_freeze_is_reported_as_a_failed_assumption() -> None:
     assert assumptions.awake(0.0).held
     assert not assumptions.awake(23.0).held
     assert "23.0 s" in assumptions.awake(23.0).sentence

@@ -47,7 +47,7 @@ def test_a_secret_of_a_command_is_masked_there_and_wherever_it_is_repeated(comma
         "--node-command 'sh -c \"store --password $WORD\"'",
     ],
 )
-def test_other_commands_stay(command: str) -> None:
+def test_commands_without_secrets_are_left_unchanged(command: str) -> None:
     assert masking.masked_command(*shlex.split(command)) == command
 
 
@@ -63,7 +63,7 @@ def test_a_password_that_was_taken_for_a_port_is_masked() -> None:
     assert masking.masked("not a port: 'sesame'") == "not a port: '***'"
 
 
-def test_a_fencing_token_in_a_log_stays() -> None:
+def test_a_fencing_token_in_a_log_is_not_masked() -> None:
     assert masking.masked("granted token=17") == "granted token=17"
 
 

@@ -56,11 +56,11 @@ def said(name: str, loop: str, on_sigint: str, on_sighup: str = "SIG_DFL", work_
         ("SIGHUP", "None", "SIG_IGN"),
     ],
 )
-def test_a_signal_inside_a_callback_ends_the_work_and_its_echo_does_not_end_the_cleaning(
+def test_a_signal_in_a_callback_stops_the_work_and_a_repeat_does_not_stop_cleanup(
     name: str, loop: str, on_sigint: str
 ) -> None:
     assert said(name, loop, on_sigint) == ["cleaned up", "interrupted", "interrupted"]
 
 
-def test_nohup_holds() -> None:
+def test_an_ignored_sighup_does_not_interrupt_the_work() -> None:
     assert said("SIGHUP", "None", "SIG_IGN", on_sighup="SIG_IGN", work_s=0.05) == ["went on", "cleaned up"] * 2

@@ -29,22 +29,22 @@ from dkv_harness.runtime.terminal import bare, clean, table
         ("👩\u200d👧 می\u200cخواهم 漢\u3000字", "👩\u200d👧 می\u200cخواهم 漢\u3000字"),
     ],
 )
-def test_nothing_commands_a_terminal(text: str, shown: str) -> None:
+def test_terminal_control_characters_are_escaped_exactly_once(text: str, shown: str) -> None:
     assert clean(text) == shown
     assert clean(shown) == shown
 
 
 @pytest.mark.parametrize("text", ["1", "-2.5", "1e9", "true", "nil", "nothing", "", " x", 'a "b"'])
-def test_a_text_that_looks_like_something_else_has_quotes(text: str) -> None:
+def test_text_that_could_be_misread_is_printed_in_quotes(text: str) -> None:
     assert bare(text).startswith('"')
 
 
 @pytest.mark.parametrize("text", ["v17", "1a", "green", "n1, n2"])
-def test_others_have_none(text: str) -> None:
+def test_unambiguous_text_is_printed_without_quotes(text: str) -> None:
     assert bare(text) == text
 
 
-def test_columns_line_up() -> None:
+def test_columns_line_up_with_wide_combining_and_control_characters() -> None:
     rows = [("key", "n"), ("e\u0301", "1"), ("漢字", "22"), ("\x1b", "3")]
     assert table(rows, numbers_from=1) == ["key    n", "e\u0301      1", "漢字  22", "\\x1b   3"]
 
@@ -69,7 +69,7 @@ def own_strings() -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_every_character_that_we_write_has_a_counterpart_in_ascii() -> None:
+def test_every_printable_character_in_our_own_strings_has_an_ascii_replacement() -> None:
     written = {character for text in own_strings() for character in text if character.isprintable()}
     assert len(written) > 100
     plain = {character: character.encode("ascii", terminal.ERRORS).decode() for character in written}
@@ -85,11 +85,11 @@ def test_every_character_that_we_write_has_a_counterpart_in_ascii() -> None:
         ("漢", "ascii", b"\\u6f22"),
     ],
 )
-def test_what_an_encoding_does_not_have(text: str, encoding: str, expected: bytes) -> None:
+def test_characters_that_an_encoding_lacks_are_replaced(text: str, encoding: str, expected: bytes) -> None:
     assert text.encode(encoding, terminal.ERRORS) == expected
 
 
-def test_a_reader_who_has_gone_is_no_failure() -> None:
+def test_writing_to_a_pipe_whose_reader_has_closed_raises_no_error() -> None:
     read, write = os.pipe()
     with io.BufferedWriter(terminal.Outlet(write, "wb")) as out:
         out.write(b"one")
@@ -101,7 +101,7 @@ def test_a_reader_who_has_gone_is_no_failure() -> None:
         assert out.raw.unheard
 
 
-def test_a_full_disk_is_told_once() -> None:
+def test_output_to_a_full_disk_raises_an_error_only_once() -> None:
     out = io.BufferedWriter(terminal.Outlet(os.open("/dev/full", os.O_WRONLY), "wb"))
     out.write(b"one")
     with pytest.raises(OSError, match="No space"):
@@ -119,7 +119,7 @@ def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("environ", ASCII, ids=str)
 @pytest.mark.slow
-def test_a_folder_whose_name_is_not_ascii(environ: dict[str, str], tmp_path: Path) -> None:
+def test_a_command_works_with_a_non_ascii_directory_name(environ: dict[str, str], tmp_path: Path) -> None:
     done = run(f"dkv-harness --dir '{tmp_path}/Zoë' down", **environ)
     assert (done.returncode, done.stderr) == (0, "")
     assert "no cluster is running" in done.stdout
@@ -138,7 +138,7 @@ def test_a_folder_whose_name_is_not_ascii(environ: dict[str, str], tmp_path: Pat
         ("dkv-harness --help >/dev/full", 1),
     ],
 )
-def test_no_traceback_whatever_becomes_of_the_output(command: str, code: int, tmp_path: Path) -> None:
+def test_closed_or_failing_output_causes_no_traceback(command: str, code: int, tmp_path: Path) -> None:
     done = run(command, DKV_RUN_DIR=str(tmp_path))
     assert done.returncode == code, done.stderr
     assert len(done.stderr.splitlines()) == ("/dev/full" in command), done.stderr

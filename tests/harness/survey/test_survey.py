@@ -31,12 +31,12 @@ DARK = Survey((member(1, None), member(2, None), member(3, None)))
         (DARK, Health.DOWN, "DOWN · 2 of 3 voters must come back before it can serve"),
     ],
 )
-def test_headline(survey: Survey, word: Health, line: str) -> None:
+def test_each_cluster_status_has_the_expected_health_and_headline(survey: Survey, word: Health, line: str) -> None:
     assert health(survey) == word
     assert headline(survey) == line
 
 
-def test_an_election_is_told_as_such() -> None:
+def test_the_headline_reports_a_running_election() -> None:
     assert health(ELECTING) == Health.NO_LEADER
     assert headline(ELECTING).startswith("NO LEADER · term 7 · an election is running")
 
@@ -62,11 +62,11 @@ def test_an_election_is_told_as_such() -> None:
         "learners elect nobody",
     ],
 )
-def test_somebody_may_lead_in_a_moment_if_enough_voters_run(survey: Survey, expected: bool) -> None:
+def test_the_cluster_counts_as_electing_if_enough_voters_are_running(survey: Survey, expected: bool) -> None:
     assert electing(survey) == expected
 
 
-def test_the_leader_of_the_highest_term_is_believed() -> None:
+def test_of_two_nodes_that_claim_to_lead_the_one_with_the_higher_term_is_the_leader() -> None:
     assert Survey((member(1, "leader", 6), member(2, "leader", 7))).leader == member(2, "leader", 7)
 
 
@@ -95,7 +95,7 @@ FIVE = tuple(
     ],
     ids=["whole", "still hears n4", "isolated", "majority", "bridge", "splinters", "one way"],
 )
-def test_who_is_cut_off_is_not_there(cuts: frozenset[Link], can_lose: int) -> None:
+def test_nodes_that_are_cut_off_do_not_count_towards_the_quorum(cuts: frozenset[Link], can_lose: int) -> None:
     survey = Survey(FIVE, cuts)
     assert survey.can_lose == can_lose
     assert health(survey) == (Health.NO_QUORUM if can_lose < 0 else Health.DEGRADED if cuts else Health.HEALTHY)
@@ -107,7 +107,7 @@ def test_a_leader_that_is_cut_off_is_not_shown_as_leading() -> None:
     assert [survey.role(each) for each in survey.members] == ["cut off", "follower", "follower"]
 
 
-def test_the_headline_of_splinters() -> None:
+def test_the_headline_of_a_fragmented_cluster_says_how_many_voters_must_reconnect() -> None:
     told = headline(Survey(FIVE, links.between([["n1"], ["n2"], ["n3"], ["n4", "n5"]])))
     assert told.endswith("1 of 5 voters must reconnect or come back before it can serve")
 
@@ -196,7 +196,7 @@ LEADS = "leader n1 · term 7 · can lose"
         ),
     ],
 )
-def test_what_is_wrong_with_a_node_is_said_and_nothing_is_healthy_then(
+def test_the_problems_of_nodes_appear_in_the_headline_and_the_status_document(
     members: list[Member], serving: bool, line: str
 ) -> None:
     survey = Survey(tuple(members))
@@ -204,16 +204,16 @@ def test_what_is_wrong_with_a_node_is_said_and_nothing_is_healthy_then(
     assert [node["node"] for node in document(survey)["troubles"]] == [name for name, _ in survey.troubles]
 
 
-def test_nobody_waits_for_an_election_among_full_disks() -> None:
+def test_the_cluster_does_not_count_as_electing_when_all_disks_are_full() -> None:
     assert not electing(Survey(tuple(troubled(number, full(f"n{number}")) for number in (1, 2, 3))))
 
 
 @pytest.mark.parametrize(("voters", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)])
-def test_quorum(voters: int, needed: int) -> None:
+def test_the_quorum_is_a_majority_of_the_voters(voters: int, needed: int) -> None:
     assert quorum(voters) == needed
 
 
-def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
+def test_a_learner_does_not_count_towards_fault_tolerance() -> None:
     joining = Survey((*WHOLE.members, member(4, "learner")))
     assert joining.can_lose == 1
     assert health(joining) == Health.DEGRADED
@@ -252,7 +252,9 @@ def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
         ),
     ],
 )
-def test_changes(before: Survey, after: Survey, told: list[str]) -> None:
+def test_differences_between_two_cluster_statuses_are_described_in_messages(
+    before: Survey, after: Survey, told: list[str]
+) -> None:
     assert changes(before, after) == told
 
 
@@ -285,7 +287,7 @@ def view(others: list[dict[str, Any]] | None = None, **statuses: str | None) -> 
     ],
     ids=["nobody", "alone", "not a member", "cut apart", "disagreement", "garbage"],
 )
-def test_what_the_others_say(views: dict[str, Any], expected: dict[str, str]) -> None:
+def test_sightings_summarise_how_the_other_nodes_see_each_node(views: dict[str, Any], expected: dict[str, str]) -> None:
     found = sightings(["n1", "n2", "n3", "n4"], views)
     assert {name: described(seen) for name, seen in found.nodes.items()} == expected
     assert not found.strangers
@@ -296,7 +298,7 @@ JOINER = {"name": "n4", "address": "127.0.0.1:40004", "status": "alive", "tags":
 GONE = {"name": "n3", "address": "127.0.0.1:40003", "status": "left", "tags": {"role": "dkv"}}
 
 
-def test_strangers_are_those_that_are_not_ours_and_there() -> None:
+def test_gossip_members_outside_the_cluster_are_listed_unless_they_have_left() -> None:
     views = {
         "n1": view([AGENT, GONE], n1="alive", byhand="alive"),
         "n2": view([{**AGENT, "status": "failed"}, JOINER]),
@@ -318,7 +320,7 @@ def test_strangers_are_those_that_are_not_ours_and_there() -> None:
         (["0.1.0", "0.3.0", "0.1.0"], "mixed versions: 0.1.0 on n1, n3; 0.3.0 on n2 · feature level 1"),
     ],
 )
-def test_which_versions_run(running: list[str], line: str) -> None:
+def test_the_versions_line_reports_which_versions_the_nodes_run(running: list[str], line: str) -> None:
     statuses = [NodeStatus("follower", 1, 1, 1, version=version) if version else None for version in running]
     members = (Member(f"n{number}", "", State.RUNNING, status=status) for number, status in enumerate(statuses, 1))
     assert versions(Survey(tuple(members))) == line
@@ -342,7 +344,9 @@ def test_only_the_headline_counts_a_voter_that_is_falling_behind_as_lost(survey:
         ("n2", Peer("n3", "dialling"), (Trouble(LINK_DOWN, "its link to n3 is down"),), 0),
     ],
 )
-def test_a_voter_that_others_cannot_reach_is_no_spare(reporter, peer, troubles, spare) -> None:
+def test_a_voter_that_others_cannot_reach_does_not_count_towards_fault_tolerance(
+    reporter, peer, troubles, spare
+) -> None:
     status = structs.replace(WHOLE.statuses[reporter], peers={"n3.1": peer}, troubles=troubles)
     members = (replace(member, status=status) if member.name == reporter else member for member in WHOLE.members)
     assert Survey(tuple(members)).can_lose_safely == spare

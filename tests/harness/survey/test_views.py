@@ -42,12 +42,14 @@ def surveyed(told: str, *, cut_off: str = "", is_adapted: bool = False) -> Surve
         (surveyed("- - -"), "", None, False),
     ],
 )
-def test_a_leader_is_a_claimant_that_a_majority_can_follow(survey, claimant, leader, is_unanimous):
+def test_a_node_that_claims_to_lead_is_the_leader_only_if_a_majority_can_follow_it(
+    survey, claimant, leader, is_unanimous
+):
     assert (survey.claimant, survey.leader and survey.leader.name) == (claimant, leader)
     assert survey.is_unanimous is is_unanimous
 
 
-def test_each_group_has_the_claimant_of_its_highest_term():
+def test_each_raft_group_is_assigned_the_node_that_claims_to_lead_its_highest_term():
     def holding(*replicas: Replica) -> Answers:
         return Answers(NodeStatus("follower", groups=replicas))
 
@@ -58,7 +60,7 @@ def test_each_group_has_the_claimant_of_its_highest_term():
     assert survey_of(PROCESSES, answers).group_claimants == {2: "n1", 4: "n2"}
 
 
-def test_what_a_run_keeps_of_dkv():
+def test_the_statuses_of_dkv_nodes_are_converted_into_the_samples_of_a_run():
     replica = Replica(2, "follower", 3, commit_index=8, applied_index=7, last_index=9, voters=("n2", "n1"))
     status = NodeStatus("leader", 2, 10, 9, NAMES, last_index=11, leader=Leader("n1"), pid=7, groups=(replica,))
     answers = {
@@ -86,7 +88,7 @@ def test_what_a_run_keeps_of_dkv():
     ]
 
 
-def test_another_systems_node_is_kept_with_the_only_leader_of_its_term():
+def test_a_sample_of_an_adapted_system_names_the_only_leader_of_its_term():
     samples = surveyed("leader:2 follower:2 follower:1", is_adapted=True).samples.values()
     assert [(sample.leader, sample.settled) for sample in samples] == [("n1", True), ("n1", True), ("", True)]
 
@@ -104,7 +106,7 @@ def test_another_systems_node_is_kept_with_the_only_leader_of_its_term():
         (surveyed("member:0 member:0 -", is_adapted=True), False, True),
     ],
 )
-def test_when_a_test_goes_on_after_a_fault_of_n3(survey, after_last, after_another):
+def test_recovery_is_judged_separately_for_the_last_fault_and_for_earlier_faults(survey, after_last, after_another):
     assert [has_recovered(survey, ("n3",), is_last=is_last) for is_last in (True, False)] == [after_last, after_another]
 
 
@@ -133,7 +135,9 @@ def test_a_standby_may_lead_alone_unless_its_adapter_declares_a_majority(declare
         pytest.param(3, NodeStatus("member"), None, False, False, id="no roles"),
     ],
 )
-def test_the_last_node_of_a_store_that_declares_no_majority(nodes, status, declared, has_no_quorum, is_advised):
+def test_no_quorum_for_a_sole_surviving_node_depends_on_a_declared_majority(
+    nodes, status, declared, has_no_quorum, is_advised
+):
     members = [Member("n1", "", State.RUNNING), Member("n2", "", State.KILLED), Member("n3", "", State.KILLED)]
     survey = survey_of(members[:nodes], {"n1": Answers(status)}, is_adapted=True, declares_majority=declared)
     assert headline(survey).startswith("NO QUORUM") is has_no_quorum

@@ -79,7 +79,7 @@ class Follower:
     ],
 )
 @pytest.mark.slow
-def test_a_store_that_reads_only_at_its_primary(
+def test_the_verdict_on_a_store_that_reads_only_at_its_primary_follows_its_declaration(
     reads_at_followers: bool, bugs: tuple[str, ...], validity: str, told: str, tmp_path: Path
 ) -> None:
     def target(fake: FakeSystem) -> Target:
@@ -103,7 +103,7 @@ def test_a_store_that_reads_only_at_its_primary(
         (OSError("no certificate"), "UNREACHABLE: connect raised OSError('no certificate')"),
     ],
 )
-def test_an_error_in_connect_is_quoted(error: Exception, code: str) -> None:
+def test_an_error_raised_in_an_adapters_connect_is_included_in_the_diagnosis(error: Exception, code: str) -> None:
     with pytest.raises(NotApplied) as refusal:
         run(client(error).write("k", "v"))
     assert refusal.value.code == code
@@ -111,7 +111,7 @@ def test_an_error_in_connect_is_quoted(error: Exception, code: str) -> None:
     assert repr(error) in run(why_silent(Mine(error), NODES[0], NODES))
 
 
-def test_numbers_and_texts_of_a_client_library_are_taken() -> None:
+def test_int_and_str_subclasses_from_a_client_library_are_accepted() -> None:
     number, text = type("Int64", (int,), {})(7), type("Text", (str,), {})("v")
 
     class Wrapping(Careless):
@@ -149,7 +149,7 @@ def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
         (lambda: {}["k"], "the testbed itself failed"),
     ],
 )
-def test_a_bug_is_blamed_on_whoever_has_it(
+def test_an_unexpected_exception_is_attributed_to_the_code_that_has_the_bug(
     work: Any, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "unfinished.py").write_text("class Store(Adapter): ...\n")
@@ -161,7 +161,7 @@ def test_a_bug_is_blamed_on_whoever_has_it(
     assert re.search(f"dkv-harness: {told}", said), said
 
 
-def test_settings_are_numbers_or_texts_and_a_replay_has_the_same() -> None:
+def test_settings_are_parsed_as_integers_or_strings_and_survive_in_a_saved_plan() -> None:
     settings = commands._settings(["a=10", "b=always", "c=0.5", "d=x=y"], "nats")
     assert settings == {"a": 10, "b": "always", "c": "0.5", "d": "x=y"}
     plan, _ = draw(
@@ -171,7 +171,7 @@ def test_settings_are_numbers_or_texts_and_a_replay_has_the_same() -> None:
 
 
 @pytest.mark.parametrize(("typed", "system"), [("a", "nats"), ("a=", "nats"), ("a=1\n2", "nats"), ("a=b", "dkv")])
-def test_what_is_no_setting(typed: str, system: str) -> None:
+def test_a_malformed_setting_option_is_refused(typed: str, system: str) -> None:
     with pytest.raises(UsageError, match="--setting takes NAME="):
         commands._settings([typed], system)
 
@@ -194,13 +194,15 @@ def test_a_misspelt_setting_is_refused(system: str, right: str, wrong: str, monk
         adapter_for(system, "register", None, {wrong: 1})
 
 
-def test_a_node_that_refuses_a_setting_is_quoted() -> None:
+def test_the_log_line_in_which_a_node_refuses_a_setting_is_found() -> None:
     log = ["name is n1", "flag provided but not defined: -snapshot-cont", "Usage:"]
     assert execution._refusal(log, ["name", "snapshot_cont"]) == log[1]
     assert execution._refusal(log, ["name", "snapshot"]) == ""
 
 
-def test_settings_that_nobody_checks_bring_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+def test_settings_cause_a_warning_if_the_adapter_does_not_list_its_setting_names(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     commands._warn_of_unchecked("dkv_harness.systems.zookeeper:SyncReads", ["a=1"])
     assert capsys.readouterr().err == ""
     commands._warn_of_unchecked("dkv_harness.systems.etcd:Etcd", ["a=1"])

@@ -48,7 +48,9 @@ async def agreed_digest(system: AdaptedSystem) -> str | None:
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", ["etcd", "zookeeper", "nats", "redis", "pysyncobj"])
-async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
+async def test_each_adapter_starts_restarts_and_stops_its_real_system_without_crashes(
+    name: str, tmp_path: Path
+) -> None:
     # A busy machine must not bring about an election, and with it an unknown outcome.
     settings = {"pysyncobj": {"connectionRetryTime": 0, "raftMinTimeout": 2, "raftMaxTimeout": 3}}.get(name)
     try:
@@ -115,7 +117,9 @@ class Scripted(Adapter):
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("sidecar_crashes", [False, True])
-async def test_the_processes_of_a_node_share_its_fate(sidecar_crashes: bool, tmp_path: Path) -> None:
+async def test_all_processes_of_a_node_end_when_it_is_killed_or_one_of_them_crashes(
+    sidecar_crashes: bool, tmp_path: Path
+) -> None:
     system = AdaptedSystem(
         Scripted(), RunDir(tmp_path / "cluster"), ClusterSpec(system="scripted", nodes=1, port_offset=int(PORT_OFFSET))
     )
@@ -149,7 +153,7 @@ class Lingering(Adapter):
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Path) -> None:
+async def test_healing_restarts_a_node_whose_stop_was_interrupted(tmp_path: Path) -> None:
     target = build(ClusterSpec(system=Lingering, nodes=1, port_offset=int(PORT_OFFSET)), tmp_path / "cluster")
     await target.system.start()
     try:
@@ -169,7 +173,7 @@ async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
+async def test_the_error_for_a_node_that_cannot_start_has_its_exit_code_and_output(tmp_path: Path) -> None:
     adapter = Etcd(["sh", "-c", "echo no such flag; exit 5"])
     system = AdaptedSystem(
         adapter, RunDir(tmp_path / "cluster"), ClusterSpec(system="broken", nodes=1, port_offset=int(PORT_OFFSET))
@@ -183,7 +187,7 @@ async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("error", "raised"), [(Unsupported("only echo"), Refused), (NotApplied("no leader"), Undecided)]
 )
-async def test_a_start_says_why_it_fails_or_waits(
+async def test_starting_a_system_reports_why_it_fails_or_is_still_waiting(
     error: NotApplied, raised: type[Exception], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Refusing(Lingering):
@@ -210,7 +214,9 @@ async def test_a_start_says_why_it_fails_or_waits(
     assert [words.endswith("ended with no leader") for words in said[:1]] == [True] * (raised is Undecided)
 
 
-def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_adapter_is_found_through_the_entry_point_of_an_installed_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (package := tmp_path / "mine-1.dist-info").mkdir()
     (package / "METADATA").write_text("Name: mine\nVersion: 1\n")
     (package / "entry_points.txt").write_text("[dkv_harness.systems]\nmine = dkv_harness.systems.etcd:Etcd\n")
@@ -229,6 +235,8 @@ def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pyt
         ({"program": ("store-of-my-dreams",)}, "register", Refused, "program store-of-my-dreams not found"),
     ],
 )
-def test_what_cannot_be_run(fields: dict[str, Any], workload: str, kind: type[Exception], told: str) -> None:
+def test_an_unusable_adapter_or_unsupported_workload_is_refused(
+    fields: dict[str, Any], workload: str, kind: type[Exception], told: str
+) -> None:
     with pytest.raises(kind, match=told):
         adapter_for(type("Mine", (Scripted,), fields), workload, None)

@@ -28,7 +28,9 @@ OK = b"HTTP/1.1 200 OK\r\n"
         (b"-ERR unknown command\r\n", None),
     ],
 )
-async def test_replies(reply: bytes, expected: object) -> None:
+async def test_a_complete_http_reply_is_parsed_and_an_incomplete_one_is_a_connection_error(
+    reply: bytes, expected: object
+) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             await reader.readuntil(b"\r\n\r\n")

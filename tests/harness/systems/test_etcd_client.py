@@ -96,7 +96,9 @@ def read(client: AdaptedClient) -> Awaitable[Version]:
         ([[None], [FOUND]], read, (Version("b", 7), "n2", 2)),
     ],
 )
-async def test_it_goes_on_where_that_is_safe(answers: list[list[Answer]], act: Any, expected: Any) -> None:
+async def test_the_etcd_client_tries_again_when_a_retry_is_safe(
+    answers: list[list[Answer]], act: Any, expected: Any
+) -> None:
     assert await told(answers, act, TIMEOUT_S) == expected
 
 
@@ -121,7 +123,7 @@ async def test_it_goes_on_where_that_is_safe(answers: list[list[Answer]], act: A
     ],
 )
 @pytest.mark.slow
-async def test_it_says_what_it_knows(
+async def test_a_failed_etcd_request_reports_its_outcome_error_code_and_node(
     answers: list[list[Answer]], act: Any, timeout_s: float, kind: type[Exception], code: str
 ) -> None:
     result, node, _ = await told(answers, act, timeout_s)
@@ -130,5 +132,5 @@ async def test_it_says_what_it_knows(
 
 
 @pytest.mark.asyncio
-async def test_a_write_of_unknown_fate_is_sent_once() -> None:
+async def test_a_write_with_an_unknown_outcome_is_not_retried() -> None:
     assert (await told([[TIMED_OUT], [WRITTEN]], write, TIMEOUT_S))[2] == 1

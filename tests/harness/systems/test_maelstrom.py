@@ -26,7 +26,7 @@ from tests.harness.report import unpacking
 from tests.harness.systems.real_nodes import STORE
 
 
-def test_texts_are_numbered_and_come_back() -> None:
+def test_strings_are_mapped_to_unique_numbers_and_back() -> None:
     texts, values = ["v0", "v7", "v07", "v1000000000", "k7", "healed1", "", "v7\n"], Numbering("v")
     numbers = [values.number(text) for text in texts]
     assert numbers[:2] == [0, 7]
@@ -48,7 +48,7 @@ def test_texts_are_numbered_and_come_back() -> None:
         *(("cas", {"type": "error", "code": code}, Mismatch) for code in (20, 22)),
     ],
 )
-def test_what_a_reply_says_of_the_outcome(asked: str, reply: dict[str, Any], kind: type) -> None:
+def test_each_maelstrom_error_reply_is_mapped_to_its_outcome(asked: str, reply: dict[str, Any], kind: type) -> None:
     assert type(error_of(reply, asked)) is kind
 
 
@@ -60,7 +60,7 @@ def test_what_a_reply_says_of_the_outcome(asked: str, reply: dict[str, Any], kin
         (0, "", "timeout"),
     ],
 )
-def test_an_error_keeps_its_text(code: int, text: str, told: str) -> None:
+def test_the_text_of_a_maelstrom_error_is_kept_in_its_error_code(code: int, text: str, told: str) -> None:
     assert error_of({"type": "error", "code": code, "text": text}, "write").code == told
 
 
@@ -83,7 +83,7 @@ def test_a_reply_goes_to_the_node_that_was_asked(written: bytes, node: str | Non
     assert destination(parsed(written), ["n1", "n2"]) == node
 
 
-def test_messages_are_noted_a_line_each_up_to_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_are_logged_one_per_line_up_to_a_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(maelstrom_node, "NOTED_BYTES_MAX", 500)
     with closing(MessageLog(tmp_path / "log", "n1")) as log:
         log.got({"src": "c7\n\ud800", "dest": "n1", "body": {"type": "read"}})
@@ -107,7 +107,7 @@ def test_messages_are_noted_a_line_each_up_to_a_limit(tmp_path: Path, monkeypatc
         (line("seq-kv"), "service seq-kv"),
     ],
 )
-def test_what_is_no_message(written: bytes, told: str) -> None:
+def test_a_line_that_is_not_a_valid_message_raises_a_protocol_error(written: bytes, told: str) -> None:
     with pytest.raises(ProtocolError, match=told):
         destination(parsed(written), ["n1", "n2"])
 
@@ -116,7 +116,7 @@ def test_what_is_no_message(written: bytes, told: str) -> None:
     ("faults", "kept"),
     [("all", set()), ("partition", set()), ("all, kill", {"kill", "stop"}), ("stop", {"stop"})],
 )
-def test_no_process_is_ended_unless_that_is_asked_for(faults: str, kept: set[str]) -> None:
+def test_faults_that_end_a_maelstrom_process_are_used_only_on_request(faults: str, kept: set[str]) -> None:
     left = set(means_of("maelstrom", None).kinds(f"{faults},pause,partition", 5, ONE_GROUP, seed=1))
     assert left & {"kill", "stop", "figure-eight", "pause", "isolate-leader"} == kept | {"pause", "isolate-leader"}
     assert "kill" in means_of("etcd", None).kinds("all", 5, ONE_GROUP, seed=1)
@@ -125,14 +125,18 @@ def test_no_process_is_ended_unless_that_is_asked_for(faults: str, kept: set[str
 @pytest.mark.parametrize(
     ("workload", "command", "told"), [("register", None, "--node-command ./my-raft"), ("set", STORE, "creates keys")]
 )
-def test_what_cannot_be_run(workload: str, command: str | None, told: str) -> None:
+def test_maelstrom_refuses_an_unsupported_workload_or_unusable_command(
+    workload: str, command: str | None, told: str
+) -> None:
     with pytest.raises(UsageError, match=told):
         adapter_for("maelstrom", workload, command)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("argument", "first", "code"), [("", 0, 0), ("stale", 1, 1)])
-def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, first: int, code: int, tmp_path: Path) -> None:
+def test_a_correct_maelstrom_program_passes_and_a_buggy_one_does_not(
+    argument: str, first: int, code: int, tmp_path: Path
+) -> None:
     flags = f"--system maelstrom --nodes 3 --network hook --port-offset {PORT_OFFSET} --time 3 --rate 60 --seed 1"
     flags += f" --setting first_node={first}"
     command = ("--node-command", f"{STORE} {argument}", "--faults", "none", "--out", str(tmp_path / "run"))
@@ -146,7 +150,7 @@ def test_a_right_program_passes_and_a_wrong_one_does_not(argument: str, first: i
 
 
 @pytest.mark.slow
-def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp_path: Path) -> None:
+def test_a_violation_can_be_shrunk_from_another_directory_and_shows_its_messages(tmp_path: Path) -> None:
     project, elsewhere = tmp_path / "project", tmp_path / "elsewhere"
     project.mkdir()
     elsewhere.mkdir()
@@ -183,7 +187,7 @@ def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp
     ("script", "told"),
     [("echo hello; sleep 200", "wrote 'hello' to its standard output"), ("exit 7", "ended with exit code 7")],
 )
-async def test_a_program_that_fails_is_quoted(script: str, told: str, tmp_path: Path) -> None:
+async def test_the_start_error_says_how_the_maelstrom_program_failed(script: str, told: str, tmp_path: Path) -> None:
     command = shlex.join(["sh", "-c", script])
     target = build(
         ClusterSpec(system="maelstrom", nodes=1, port_offset=int(PORT_OFFSET), node_command=command), tmp_path / "run"

@@ -45,7 +45,9 @@ def carried(home: Path, shape: Shape, gap_s: float) -> tuple[list[int], int]:
         (Shape(reorder=0.5, jitter_s=0.05), 0.1, 0),
     ],
 )
-def test_all_arrive_once_and_in_order(shape: Shape, gap_s: float, effects: int, tmp_path: Path) -> None:
+def test_a_link_without_loss_or_reordering_delivers_each_message_once_and_in_order(
+    shape: Shape, gap_s: float, effects: int, tmp_path: Path
+) -> None:
     assert carried(tmp_path, shape, gap_s) == (list(range(COUNT)), effects)
 
 

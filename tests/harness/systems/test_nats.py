@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 
 @given(st.lists(st.text(min_size=1), unique=True))
-def test_each_key_is_a_token_of_its_own(keys: list[str]) -> None:
+def test_each_key_maps_to_a_distinct_nats_subject_token_without_wildcards(keys: list[str]) -> None:
     tokens = {nats.subject_of(key).removeprefix("store.") for key in keys}
     assert len(tokens) == len(keys)
     assert not set("".join(tokens)) & set(".*> \t\r\n")
 
 
 @pytest.mark.parametrize(("code", "outcome"), [(10071, Mismatch), (10164, Unknown), (10008, Unknown), (0, Unknown)])
-def test_an_error_is_definite_only_by_its_code(code: int, outcome: type[Exception]) -> None:
+def test_a_nats_error_is_classified_as_definite_only_by_its_error_code(code: int, outcome: type[Exception]) -> None:
     with pytest.raises(outcome):
         nats.checked({"error": {"code": 503, "err_code": code, "description": "no"}})
 
@@ -34,7 +34,9 @@ def test_an_error_is_definite_only_by_its_code(code: int, outcome: type[Exceptio
         (None, False, Status(Role.FOLLOWER)),
     ],
 )
-def test_roles(group: dict[str, Any] | None, has_replica: bool, status: Status) -> None:
+def test_the_status_of_a_nats_node_is_derived_from_its_raft_group(
+    group: dict[str, Any] | None, has_replica: bool, status: Status
+) -> None:
     assert nats.status_of({"$G": {"S-R3F": group}} if group else {}, has_replica=has_replica) == status
 
 
@@ -42,6 +44,8 @@ def test_roles(group: dict[str, Any] | None, has_replica: bool, status: Status) 
     ("release", "settings", "interval"),
     [("2.15.1", {}, "always"), ("2.15.1", {"sync_interval": 120}, 120), ("2.9.10", {}, None)],
 )
-def test_every_write_is_flushed_where_it_can_be(release: str, settings: dict[str, int], interval: object) -> None:
+def test_nats_is_configured_to_sync_every_write_if_its_release_supports_that(
+    release: str, settings: dict[str, int], interval: object
+) -> None:
     adapter, node = nats.Nats(["sh", "-c", f"echo v{release}"], settings), Node(1, "127.0.0.1", 1, 2, 3, "data")
     assert json.loads(adapter.files(node, [node])["nats.conf"])["jetstream"].get("sync_interval") == interval

@@ -41,7 +41,9 @@ NO_DRIVER = "no asyncpg: the extra postgresql has it"
     ],
 )
 @pytest.mark.slow
-def test_a_run_is_judged_by_its_promise(workload: str, bug: str, promise: str, told: str, tmp_path: Path) -> None:
+def test_a_transaction_run_is_judged_against_the_promised_isolation_level(
+    workload: str, bug: str, promise: str, told: str, tmp_path: Path
+) -> None:
     verdict = judged(tmp_path, workload, [bug], promise)
     assert told in verdict.sentence
     assert verdict.validity == ("valid" if told == "nothing wrong" else "invalid")
@@ -56,7 +58,7 @@ def test_a_run_is_judged_by_its_promise(workload: str, bug: str, promise: str, t
         ("commit", NotApplied("BUSY"), str, 2),
     ],
 )
-def test_only_the_commit_leaves_the_outcome_open(
+def test_only_an_error_in_the_commit_gives_a_transaction_an_unknown_outcome(
     method: str, error: Exception, outcome: type, calls: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     called = []
@@ -79,7 +81,7 @@ def test_only_the_commit_leaves_the_outcome_open(
     assert (type(result), len(called)) == (outcome, calls)
 
 
-def test_transactions_that_only_read_test_nothing() -> None:
+def test_a_run_with_only_read_only_transactions_reports_that_only_reads_succeeded() -> None:
     events = [Event(process=0, type=EventType.OK, f="txn", value=[["r", "k", []]])] * 20
     assert "only reads succeeded" in checks.worked(events, 20, 20).sentence
 
@@ -96,7 +98,9 @@ def test_transactions_that_only_read_test_nothing() -> None:
         ("register", "serializable", "serializable", "--promise is for the workloads txn, bank, list-append"),
     ],
 )
-def test_the_isolation_level_names_the_promise(workload: str, level: str, asked: str | None, told: str) -> None:
+def test_the_isolation_setting_of_postgresql_selects_the_guarantee_to_check(
+    workload: str, level: str, asked: str | None, told: str
+) -> None:
     pytest.importorskip("asyncpg", reason=NO_DRIVER)
     try:
         found = str(promise_for(workload, registry.find("postgresql")(settings={"isolation": level}), asked))
@@ -105,7 +109,9 @@ def test_the_isolation_level_names_the_promise(workload: str, level: str, asked:
     assert found.startswith(told)
 
 
-def test_what_postgresql_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_postgresql_is_refused_with_an_invalid_isolation_level_or_without_asyncpg(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     pytest.importorskip("asyncpg", reason=NO_DRIVER)
     with pytest.raises(UsageError, match="isolation must be one of serializable, repeatable-read, read-committed"):
         adapter_for("postgresql", "bank", "sh", {"isolation": "snapshot"})
@@ -140,14 +146,14 @@ async def allows_write_skew(system: Any, keys: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_etcd_has_transactions(tmp_path: Path) -> None:
+async def test_etcd_transactions_do_not_allow_write_skew(tmp_path: Path) -> None:
     async with one_node("etcd", tmp_path) as system:
         assert not await allows_write_skew(system, "ab")
 
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_postgresql_from_start_to_stop(tmp_path: Path) -> None:
+async def test_postgresql_applies_its_isolation_level_and_keeps_data_across_a_kill(tmp_path: Path) -> None:
     async with one_node("postgresql", tmp_path) as system:
         assert not await allows_write_skew(system, "ab")
         system.adapter.settings["isolation"] = "repeatable-read"
@@ -174,7 +180,7 @@ async def test_postgresql_from_start_to_stop(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_list_append_on_dkv_from_the_command_line(tmp_path: Path) -> None:
+def test_the_list_append_workload_passes_on_dkv_from_the_command_line(tmp_path: Path) -> None:
     flags = f"--workload list-append --promise serializable --nodes 1 --faults none --port-offset {PORT_OFFSET}"
     flags += " --network hook --time 3 --rate 30 --seed 1 --backups 0"
     done = Harness(tmp_path).run("-o", "json", "chaos", *flags.split(), "--out", str(tmp_path / "run"))

@@ -62,28 +62,28 @@ def every(seconds: float, count: int, client: int = 0) -> list[PlannedOperation]
     return [PlannedOperation(seconds * number, client, "write", "k", f"v{client}.{number}") for number in range(count)]
 
 
-def test_operations_begin_at_their_times() -> None:
+def test_operations_begin_at_their_scheduled_times() -> None:
     events, clients, closed = worked(0.01, every(1.0, 5), 10.0)
     assert [round(e.time_s, 6) for e in events if e.type is EventType.INVOKE] == [0.0, 1.0, 2.0, 3.0, 4.0]
     assert (clients.punctuality.begun, clients.punctuality.late, clients.punctuality.undone) == (5, 0, 0)
     assert closed == [True]
 
 
-def test_who_is_late_skips_nothing() -> None:
+def test_a_client_that_is_behind_schedule_skips_no_operation() -> None:
     events, clients, _ = worked(1.0, every(0.5, 4), 100.0)
     assert [round(e.time_s, 6) for e in events if e.type is EventType.INVOKE] == [0.0, 1.0, 2.0, 3.0]
     assert clients.punctuality.late == 3
     assert clients.punctuality.latest_s == 1.5
 
 
-def test_what_is_not_begun_in_time_stays_undone() -> None:
+def test_operations_not_begun_before_the_end_of_the_run_are_counted_as_undone() -> None:
     events, clients, _ = worked(1.0, every(0.1, 50), 3.0)
     assert clients.punctuality.begun == 3
     assert clients.punctuality.undone == 47
     assert len(events) == 6
 
 
-def test_each_client_is_a_process_of_its_own_and_sequential() -> None:
+def test_each_client_has_its_own_process_number_and_runs_one_operation_at_a_time() -> None:
     operations = sorted([*every(0.1, 20, 0), *every(0.1, 20, 1)], key=lambda operation: operation.time_s)
     events, _, closed = worked(0.15, operations, 100.0)
     assert {event.process for event in events} == {0, 1}
@@ -93,7 +93,7 @@ def test_each_client_is_a_process_of_its_own_and_sequential() -> None:
         assert types == [EventType.INVOKE, EventType.OK] * 20
 
 
-def test_reads_at_a_node_tell_what_could_not_be_read() -> None:
+def test_reading_keys_at_a_node_records_each_read_and_leaves_no_key_unread() -> None:
     events: list[Event] = []
 
     async def body() -> list[str]:
@@ -106,7 +106,7 @@ def test_reads_at_a_node_tell_what_could_not_be_read() -> None:
 
 
 @pytest.mark.parametrize(("broken", "unread"), [("", ""), ("a", "a"), ("d", "def")])
-def test_final_reads_go_on_beyond_their_bound_while_the_node_answers(broken: str, unread: str) -> None:
+def test_final_reads_continue_past_their_deadline_while_the_node_answers(broken: str, unread: str) -> None:
     class Partly(Slow):
         async def read(self, key: str) -> Version:
             if key == broken:
@@ -121,7 +121,7 @@ def test_final_reads_go_on_beyond_their_bound_while_the_node_answers(broken: str
     assert run(body()) == list(unread)
 
 
-def test_every_third_client_is_impatient() -> None:
+def test_every_third_client_has_a_short_timeout() -> None:
     patience: list[float] = []
 
     async def body() -> None:
@@ -137,7 +137,7 @@ def test_every_third_client_is_impatient() -> None:
     assert sorted(patience) == [SHORT_TIMEOUT_S] * 2 + [2.0] * 4
 
 
-def test_every_node_is_read_all_the_time_also_those_that_come_later() -> None:
+def test_background_reads_cover_every_node_including_nodes_that_join_later() -> None:
     asked: list[str] = []
     nodes = ["n1", "n2"]
 
@@ -157,7 +157,7 @@ def test_every_node_is_read_all_the_time_also_those_that_come_later() -> None:
     assert asked == ["n1", "n2", "n3"]
 
 
-def test_news_wake_everybody_once() -> None:
+def test_an_acknowledged_write_wakes_every_waiter_once() -> None:
     async def body() -> tuple[list[float], str]:
         loop, news = asyncio.get_running_loop(), LastWrite()
         ok = Event(process=1, type=EventType.OK, f="write", key="k", value="v", time_s=0.0)
@@ -180,7 +180,7 @@ def test_news_wake_everybody_once() -> None:
 
 
 @pytest.mark.parametrize("end", [None, NotApplied("NO_LEADER"), Unknown("TIMEOUT")])
-def test_so_many_of_so_many_bytes_are_sent_whatever_becomes_of_them(end: Exception | None) -> None:
+def test_press_sends_the_requested_number_and_size_of_writes_despite_errors(end: Exception | None) -> None:
     sent: list[tuple[str, str]] = []
     closed: list[float] = []
 

@@ -96,7 +96,7 @@ NAMES = ("store", "f", "value", "workload", "asked", "type", "result", "error")
 
 
 @pytest.mark.parametrize(NAMES, CASES.values(), ids=CASES)
-def test_how_an_operation_ends(
+def test_each_outcome_of_an_operation_is_recorded_with_its_type_value_and_error(
     store: Store, f: str, value: Any, workload: str, asked: Any, type: EventType, result: Any, error: str | None
 ) -> None:
     (invoke, end, later, _), returned = told(store, f, value, workload)
@@ -107,7 +107,7 @@ def test_how_an_operation_ends(
     assert (later.process == end.process) is (type is not INFO), "after an unknown outcome somebody new goes on"
 
 
-def test_a_cas_expects_what_was_seen_last() -> None:
+def test_a_cas_expects_the_value_that_was_last_seen_for_its_key() -> None:
     known = Known()
     known.saw("k", Version("a", 5))
     (invoke, end, *_), _ = told(Store("a"), "cas", "b", known=known)
@@ -116,7 +116,7 @@ def test_a_cas_expects_what_was_seen_last() -> None:
     assert known.versions["k"] == Version("b", 6)
 
 
-def test_a_mismatch_is_an_observation_and_teaches() -> None:
+def test_a_cas_mismatch_is_recorded_as_a_failure_and_updates_the_known_version() -> None:
     known = Known()
     (invoke, end, *_), _ = told(Store("a"), "cas", "b", known=known)
     assert invoke.value == [None, "b"]
@@ -124,14 +124,14 @@ def test_a_mismatch_is_an_observation_and_teaches() -> None:
     assert known.versions["k"] == Version("a", 5), "the next cas has a chance"
 
 
-def test_a_loop_that_always_loses_gives_up_for_certain() -> None:
+def test_a_cas_loop_that_always_mismatches_ends_as_a_definite_failure() -> None:
     store = Store(cas=[Mismatch("CAS_MISMATCH")] * (2 * ATTEMPTS_MAX))
     (_, end, *_), _ = told(store, "append", "a", "append")
     assert (end.type, end.error) == (FAIL, CONTENTION)
     assert store.calls.count("cas") == ATTEMPTS_MAX
 
 
-def test_what_is_stored() -> None:
+def test_append_stores_a_json_list_and_increment_stores_a_decimal_number() -> None:
     store = Store('["x"]')
     told(store, "append", "a", "append")
     assert store.version.value == '["x","a"]'
@@ -141,6 +141,6 @@ def test_what_is_stored() -> None:
 
 
 @pytest.mark.parametrize("make", [lambda: NotApplied("X"), lambda: Unknown("X"), lambda: Mismatch("X")])
-def test_who_answered_is_told(make: Callable[[], Exception]) -> None:
+def test_the_history_records_the_node_that_answered(make: Callable[[], Exception]) -> None:
     (_, end, *_), _ = told(Store(write=[make()]), "write", "a")
     assert end.node == "n2"

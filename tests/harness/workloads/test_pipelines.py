@@ -25,14 +25,14 @@ def test_violation_shows_its_pipeline_and_earlier_sets_of_its_key():
     assert SHARED_CLIENT not in check.sentence
 
 
-def test_swapped_replies_point_to_the_shared_client():
+def test_swapped_replies_are_attributed_to_the_shared_client():
     tasks = [Sender("t1", [get("k1", 7, 2)]), Sender("t2", [put("k2", 7, 1), get("k2", 0, 2.001)])]
     check = check_senders([], tasks)
     assert SHARED_CLIENT in check.sentence
     assert check.last_operations == ("> 2.000 s  t1 get k1 → 7", "  2.001 s  t2 get k2 → 0")
 
 
-def test_overtaking_set_shows_the_readers_gets():
+def test_a_set_that_overtook_an_earlier_one_is_shown_with_the_gets_that_prove_it():
     sender = Sender("c", [put("k1", 1, 1), put("k2", 2, 1)], [get("k2", 2, 1.1), get("k1", 0, 1.2)])
     shown = check_senders([sender], []).last_operations
     assert shown[2:] == ("  1.100 s  reader get k2 → 2", "> 1.200 s  reader get k1 → 0")

@@ -31,7 +31,9 @@ class Recording(RecordedClient):
         (Told(0, Type.FAIL, "delete", "k", None, 101.0, error="NO_LEADER"), ("delete", "fail", None, None)),
     ],
 )
-def test_each_operation_is_translated(told: Told, heard: tuple[object, ...]) -> None:
+def test_each_recorded_client_operation_is_translated_into_a_history_event(
+    told: Told, heard: tuple[object, ...]
+) -> None:
     here = Recording()
     here.hear(told)
     (event,) = here.events
@@ -40,7 +42,7 @@ def test_each_operation_is_translated(told: Told, heard: tuple[object, ...]) -> 
     assert event.time_s == told.time_s
 
 
-def test_a_cas_on_a_revision_is_one_on_the_value_that_was_seen_there() -> None:
+def test_a_cas_on_a_revision_is_recorded_as_a_cas_on_the_value_seen_at_that_revision() -> None:
     here = Recording()
     here.hear(Told(0, Type.OK, "set", "k", "v1", 101.0, revision=5))
     here.hear(Told(1, Type.OK, "get", "k", "v2", 102.0, revision=6))
@@ -58,12 +60,12 @@ def test_a_cas_on_a_revision_is_one_on_the_value_that_was_seen_there() -> None:
     "told",
     [Told(0, Type.INVOKE, "batch", None, [], 1.0), Told(0, Type.INVOKE, "delete", "k", None, 1.0, cas=4)],
 )
-def test_what_no_model_judges_is_refused(told: Told) -> None:
+def test_recording_an_operation_that_no_model_can_check_is_refused(told: Told) -> None:
     with pytest.raises(UsageError, match="cannot be judged"):
         Recording().hear(told)
 
 
-def test_after_an_unknown_outcome_a_client_is_somebody_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_gets_a_new_process_number_after_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     here = Recording()
     first, second = here.client(["127.0.0.1:1"], 0.2), here.client(["127.0.0.1:1"], 0.2)
     assert (first.process, second.process) == (0, 1)
@@ -86,7 +88,9 @@ def test_after_an_unknown_outcome_a_client_is_somebody_else(monkeypatch: pytest.
         (None, True, "the test took `cluster.addresses`"),
     ],
 )
-def test_when_an_unrecorded_writer_is_suspected(read: str | None, addresses_known: bool, why: str) -> None:
+def test_an_unrecorded_writer_is_suspected_if_no_recorded_write_explains_a_read(
+    read: str | None, addresses_known: bool, why: str
+) -> None:
     here = Recording()
     here.hear(Told(0, Type.INVOKE, "set", "k", "set", 101.0))
     here.hear(Told(1, Type.INVOKE, "set", "k", "by cas", 101.0, cas=0))
@@ -98,7 +102,7 @@ def test_when_an_unrecorded_writer_is_suspected(read: str | None, addresses_know
 
 
 @pytest.mark.parametrize("make", [RecordedClient.client, RecordedClient.async_client])
-def test_a_recorded_client_reads_at_followers_although_the_leader_invites_it(make) -> None:
+def test_a_recorded_client_spreads_reads_over_all_nodes_despite_the_read_here_header(make) -> None:
     nodes = make(Recording(), ["host:1", "host:2", "host:3"], 5)._session.nodes
     nodes.hear_invitation("host:1", {"x-dkv-read-here": "1"}, 0.0)
     assert len({nodes.choose(0.0, at_leader=False, may_be_invited=True) for _ in range(3)}) == 3

@@ -6,7 +6,7 @@ from dkv_harness.history.records import Validity
 from dkv_harness.workloads.revision_order import Order
 
 
-def test_writes_one_after_the_other_and_at_once() -> None:
+def test_revisions_must_increase_for_sequential_but_not_for_concurrent_writes() -> None:
     order = Order()
     first = order.newest
     order.acknowledged(first, "a", 7, "n1")
@@ -17,7 +17,7 @@ def test_writes_one_after_the_other_and_at_once() -> None:
     assert order.check().detail == {"writes": 3}
 
 
-def test_a_number_that_was_given_already() -> None:
+def test_a_revision_that_is_assigned_twice_is_a_violation() -> None:
     times = iter((1.0, 2.5, 3.0))
     order = Order(lambda: next(times))
     order.acknowledged(order.newest, "a", 7, "n1")

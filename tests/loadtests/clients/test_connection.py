@@ -72,12 +72,12 @@ def test_a_large_request_and_a_large_reply_arrive_whole() -> None:
         (OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"), None),
     ],
 )
-def test_after_the_end_of_a_connection_the_next_request_has_a_new_one(reply: bytes, first: str | None) -> None:
+def test_the_next_request_opens_a_new_connection_after_the_old_one_has_ended(reply: bytes, first: str | None) -> None:
     with serving(answering(reply), answering(OK, OK)) as made:
         assert [code(made) for _ in range(3)] == [first, None, None]
 
 
-def test_a_connection_that_was_closed_while_idle_is_no_failure() -> None:
+def test_a_connection_that_was_closed_while_idle_does_not_fail_the_next_request() -> None:
     closed = threading.Event()
     with serving(lambda stream: (answering(OK)(stream), stream.close(), closed.set()), answering(OK)) as made:
         assert code(made) is None
@@ -85,7 +85,7 @@ def test_a_connection_that_was_closed_while_idle_is_no_failure() -> None:
         assert code(made) is None
 
 
-def test_silence_is_a_timeout_and_closes_the_connection() -> None:
+def test_a_server_that_never_replies_causes_a_timeout_and_a_closed_connection() -> None:
     with serving(lambda stream: list(iter(lambda: stream.recv(9_999), b"")), timeout_s=0.05) as made:
         assert code(made) == "TIMEOUT"
 
@@ -98,7 +98,7 @@ def test_each_request_has_the_whole_timeout() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("idle_s", [0.3, 1.2])
-def test_silence_after_a_reply_is_a_timeout_that_counts_from_its_own_request(idle_s: float) -> None:
+def test_the_timeout_of_a_later_request_counts_from_when_that_request_was_sent(idle_s: float) -> None:
     def answer_once(stream: socket.socket) -> None:
         answering(OK)(stream)
         list(iter(lambda: stream.recv(9_999), b""))
@@ -120,7 +120,7 @@ def test_an_idle_connection_that_was_closed_does_not_keep_the_loop_busy() -> Non
         assert not made._readable.active
 
 
-def test_a_read_is_sent_again_once_if_a_kept_connection_closes_under_it() -> None:
+def test_a_read_is_retried_once_if_a_reused_connection_closes_before_the_reply() -> None:
     with serving(answering(OK, b""), answering(OK, b""), answering(b""), answering(b"")) as made:
         statuses = [made.exchange("POST", "/", b"{}", may_repeat=True).status_code for _ in range(4)]
     assert statuses == [200, 200, 0, 0]

@@ -20,7 +20,7 @@ def asked(nodes: Nodes) -> set[str]:
     ("status", "code", "left"),
     [(0, "TIMEOUT", {B, C}), (503, "NO_LEADER", {B, C}), (503, "NOT_READY", {B, C}), (429, "BUSY", {A, B, C})],
 )
-def test_a_node_is_avoided_until_a_check_passes(status: int, code: str, left: set[str]) -> None:
+def test_a_failed_node_is_avoided_until_its_health_check_passes(status: int, code: str, left: set[str]) -> None:
     nodes = Nodes(ALL, random.Random(1))
     health = Health(lambda: nodes)
     health.failed(A, status, code)
@@ -32,7 +32,7 @@ def test_a_node_is_avoided_until_a_check_passes(status: int, code: str, left: se
     assert asked(nodes) == {A, B, C}
 
 
-def test_during_an_election_no_user_goes_to_the_silent_node() -> None:
+def test_during_an_election_no_user_is_sent_to_the_unresponsive_node() -> None:
     nodes = Nodes(ALL, random.Random(1))
     health = Health(lambda: nodes)
     for node, status in ((A, 0), (B, 503), (C, 503)):

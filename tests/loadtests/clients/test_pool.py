@@ -31,7 +31,7 @@ def opened(monkeypatch):
     return nodes
 
 
-def test_there_are_as_many_connections_as_were_in_flight_until_the_last_user_leaves(opened):
+def test_the_pool_keeps_its_peak_number_of_connections_until_the_last_user_leaves(opened):
     shared = pool.Pool(None, {}, 1)
     for in_flight in (1, 3, 2, 3):
         shared.join()
@@ -44,7 +44,7 @@ def test_there_are_as_many_connections_as_were_in_flight_until_the_last_user_lea
     assert opened == []
 
 
-def test_each_node_gets_its_share_of_connections_ahead(opened):
+def test_connections_are_opened_in_advance_in_proportion_to_each_nodes_share(opened):
     shared = pool.Pool(None, {}, 1)
     for _ in range(8):
         shared.join()
@@ -54,5 +54,5 @@ def test_each_node_gets_its_share_of_connections_ahead(opened):
     assert sorted(opened) == ["follower"] * 2 + ["leader"] * 8
 
 
-def test_a_connection_that_is_opened_ahead_stays_in_the_nodes_lane():
+def test_the_request_that_opens_a_connection_in_advance_uses_the_nodes_fast_path():
     assert Heads().read(f"GET {pool.OPENING_PATH} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode())

@@ -23,7 +23,9 @@ def client():
 @pytest.mark.parametrize(
     ("files", "is_served", "expected"), [(10_000, True, [1, 33, 65, 90]), (64, True, [1, 8]), (10_000, False, [1])]
 )
-def test_connections_open_in_steps_as_far_as_files_and_cluster_allow(client, monkeypatch, files, is_served, expected):
+def test_connections_are_opened_in_steps_within_the_file_limit_while_the_cluster_serves(
+    client, monkeypatch, files, is_served, expected
+):
     counts = set()
 
     def get_at_once(count, level):
@@ -38,7 +40,7 @@ def test_connections_open_in_steps_as_far_as_files_and_cluster_allow(client, mon
 
 
 @pytest.mark.slow
-def test_a_lack_of_open_files_has_its_own_code(client, monkeypatch):
+def test_running_out_of_file_descriptors_has_its_own_error_code(client, monkeypatch):
     monkeypatch.setattr("dkv.client.transport.pool_sync.dial", Mock(side_effect=OSError(errno.EMFILE, "")))
     assert client.do({"cmd": "get", "key": "a", "level": "none"}, Mock()) == NO_FILES
 

@@ -14,7 +14,7 @@ from dkv_harness.workloads.zipf import Zipf
 
 
 @pytest.mark.parametrize(("keys", "size"), [(1, 0), (1_001, 100), (40, 100_000)])
-def test_each_record_is_written_once_in_batches_that_a_node_takes(keys: int, size: int) -> None:
+def test_each_record_is_written_once_in_batches_within_the_size_limits(keys: int, size: int) -> None:
     made = list(batches(keys, "v" * size))
     assert [command["key"] for batch in made for command in batch] == [key(number) for number in range(keys)]
     assert all(len(batch) <= 1_024 and len(json.dumps(batch)) <= BATCH_BYTES_MAX for batch in made)
@@ -37,32 +37,32 @@ def grown(workload: str, loaded: int, inserts: int, zipf: Zipf | None = None) ->
     return records, there
 
 
-def test_zeta_is_the_sum_and_the_constant_that_ycsb_has_for_its_ranks() -> None:
+def test_zeta_matches_the_direct_sum_and_the_constant_of_ycsb() -> None:
     for count in (1, 2, 50, 51, 5_000):
         assert zipfian.zeta(count) == pytest.approx(sum(rank**-0.99 for rank in range(1, count + 1)), rel=1e-7)
     assert zipfian.zeta(zipfian.SCRAMBLED_RANKS) == pytest.approx(26.469028, rel=1e-7)
 
 
 @pytest.mark.parametrize(("zipf", "share"), [(None, 0.13), (Zipf(1_000, 0.9), 0.31), (Zipf(1_000, 0), 0.02)])
-def test_the_ten_most_popular_of_a_thousand_records(zipf: Zipf | None, share: float) -> None:
+def test_the_ten_most_popular_of_a_thousand_records_get_their_expected_share(zipf: Zipf | None, share: float) -> None:
     counts = drawn(grown("ycsb-a", 1_000, 0, zipf)[0])
     assert sum(count for _, count in counts.most_common(10)) / counts.total() == pytest.approx(share, abs=0.015)
 
 
 @pytest.mark.parametrize(("loaded", "inserts"), [(1, 0), (2, 0), (3, 20)])
 @pytest.mark.parametrize("workload", ["ycsb-d", "ycsb-e"])
-def test_every_record_that_is_there_is_drawn_and_no_other(workload: str, loaded: int, inserts: int) -> None:
+def test_every_existing_record_is_chosen_and_no_other(workload: str, loaded: int, inserts: int) -> None:
     records, there = grown(workload, loaded, inserts)
     assert set(drawn(records, 2_000)) == set(there)
 
 
 @pytest.mark.parametrize("zipf", [None, Zipf(5, 1.5)])
-def test_d_reads_the_newest_keys_most(zipf: Zipf | None) -> None:
+def test_ycsb_workload_d_reads_the_newest_keys_most_often(zipf: Zipf | None) -> None:
     records, there = grown("ycsb-d", 5, 20, zipf)
     assert [name for name, _ in drawn(records).most_common(3)] == there[:-4:-1]
 
 
-def test_inserts_lie_among_the_loaded_keys_and_a_scan_begins_with_the_chosen_one() -> None:
+def test_inserted_keys_sort_among_the_loaded_keys_and_a_scan_starts_at_the_chosen_key() -> None:
     _, there = grown("ycsb-e", 100, 200)
     assert {name[:12] for name in there[100:]} == {name[:12] for name in there[:100]}
     for chosen in there:

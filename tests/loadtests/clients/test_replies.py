@@ -26,7 +26,9 @@ from dkv.client.transport.http1 import ReplyReader
         (500, b"[1]", True, "HTTP_500"),
     ],
 )
-def test_a_reply(status: int, body: bytes | None, mutates: bool, code: str | None) -> None:
+def test_each_reply_is_mapped_to_its_failure_code(
+    status: int, body: bytes | None, mutates: bool, code: str | None
+) -> None:
     assert failure(status, body, None, mutates=mutates) == code
 
 
@@ -42,12 +44,14 @@ def test_a_reply(status: int, body: bytes | None, mutates: bool, code: str | Non
         (None, True, "UNKNOWN_OUTCOME"),
     ],
 )
-def test_no_reply(error: BaseException | None, mutates: bool, code: str) -> None:
+def test_each_error_without_a_reply_is_mapped_to_its_failure_code(
+    error: BaseException | None, mutates: bool, code: str
+) -> None:
     assert failure(0, None, error, mutates=mutates) == code
 
 
 @pytest.mark.parametrize("body", [None, b"", b"\xff", b"3", b'"x"', b"{"])
-def test_what_is_no_document(body: bytes | None) -> None:
+def test_a_body_that_is_not_a_json_object_is_read_as_an_empty_document(body: bytes | None) -> None:
     assert document(body) == {}
 
 
@@ -58,7 +62,9 @@ def test_what_is_no_document(body: bytes | None) -> None:
     more=st.integers(-30, 3),
 )
 @example(status=200, body=b"{}", header=b"X-DKV-Shards: 12\r\n", more=0)
-def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, header: bytes, more: int) -> None:
+def test_the_fast_path_for_common_replies_agrees_with_the_full_http_parser(
+    status: int, body: bytes, header: bytes, more: int
+) -> None:
     whole = b"HTTP/1.1 %d X\r\nContent-Type: a/b\r\nContent-Length: %d\r\n%b\r\n%b" % (status, len(body), header, body)
     quick, parsed = usual_reply((whole + b"HTT")[: len(whole) + more]), ReplyReader().feed(whole)
     assert (quick is not None) == (more == 0 and b"close" not in header)
@@ -76,12 +82,12 @@ def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, head
         (200, b"{}", False),
     ],
 )
-def test_reads_that_found_nothing(status: int, body: bytes, is_empty: bool) -> None:
+def test_replies_to_reads_that_found_no_key_are_recognised(status: int, body: bytes, is_empty: bool) -> None:
     assert found_nothing(Response(status, body, {})) is is_empty
 
 
 @pytest.mark.parametrize("header", [b"", b"X-DKV-Read-Here: 1\r\n"])
-def test_only_a_header_invites(header: bytes) -> None:
+def test_the_read_here_header_is_recognised_in_the_headers_but_not_in_the_body(header: bytes) -> None:
     body = b"\r\nX-DKV-Read-Here: 1"
     head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
     assert usual_reply(head + header + b"\r\n" + body).invites is bool(header)

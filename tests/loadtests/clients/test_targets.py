@@ -21,12 +21,12 @@ from dkv_harness.load.clients.targets import (
 )
 
 
-def test_several_hosts_are_taken_as_they_are() -> None:
+def test_a_list_of_several_hosts_is_used_as_given() -> None:
     target = find_target("http://127.0.0.1:1, 127.0.0.1:2", None, {})
     assert target.addresses == ("127.0.0.1:1", "127.0.0.1:2")
 
 
-def test_the_run_directory_names_the_nodes(tmp_path: Path) -> None:
+def test_node_addresses_are_read_from_the_run_directory(tmp_path: Path) -> None:
     run_dir = RunDir(tmp_path)
     run_dir.save(roster.new_roster(2, 0, ("dkv",)))
     lock = run_dir.take_lock()
@@ -38,21 +38,23 @@ def test_the_run_directory_names_the_nodes(tmp_path: Path) -> None:
     assert target.addresses == ("127.0.0.1:30001", "127.0.0.1:30002")
 
 
-def test_a_stopped_cluster_is_no_target(tmp_path: Path) -> None:
+def test_the_run_directory_of_a_stopped_cluster_is_refused_as_a_target(tmp_path: Path) -> None:
     RunDir(tmp_path).save(roster.new_roster(2, 0, ("dkv",)))
     with pytest.raises(NoCluster, match="dkv-harness up"):
         find_target(None, str(tmp_path), {})
 
 
 @pytest.mark.parametrize("host", ["nowhere", "127.0.0.1:9", "ftp://x:1"])
-def test_a_host_that_is_none(host: str) -> None:
+def test_an_invalid_host_is_refused_as_a_target(host: str) -> None:
     with pytest.raises(NoCluster):
         find_target(host, None, {})
 
 
 @pytest.mark.parametrize("variable", ["DKV_TOKEN_FILE", "DKV_TLS_CA"])
 @pytest.mark.parametrize("name", ["empty", "missing"])
-def test_a_useless_file_is_told_by_its_variable(variable: str, name: str, tmp_path: Path) -> None:
+def test_the_error_for_an_unusable_credential_file_names_its_environment_variable(
+    variable: str, name: str, tmp_path: Path
+) -> None:
     (tmp_path / "empty").touch()
     with pytest.raises(NoCluster, match=variable):
         find_access("127.0.0.1:1", None, {variable: str(tmp_path / name)})
@@ -83,7 +85,7 @@ def running(tmp_path: Path) -> Iterator[Path]:
     os.close(lock)
 
 
-def test_a_flag_comes_before_the_run_directory_and_that_before_the_variable(
+def test_the_target_comes_from_the_host_flag_then_the_run_directory_then_dkv_nodes(
     running: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     environ = {"DKV_NODES": "127.0.0.1:3 127.0.0.1:4"}
@@ -98,7 +100,7 @@ def test_a_flag_comes_before_the_run_directory_and_that_before_the_variable(
     ]
 
 
-def test_nothing_takes_the_place_of_a_run_directory_that_a_flag_names(tmp_path: Path) -> None:
+def test_an_explicit_run_directory_without_a_cluster_does_not_fall_back_to_dkv_nodes(tmp_path: Path) -> None:
     with pytest.raises(NoCluster) as raised:
         find_target(None, str(tmp_path), {"DKV_NODES": "127.0.0.1:3,127.0.0.1:4"})
     assert not isinstance(raised.value, NoneNamed)
@@ -108,7 +110,7 @@ def test_nothing_takes_the_place_of_a_run_directory_that_a_flag_names(tmp_path: 
     ("kind", "port", "token"),
     [("testbed", 30001, "secret"), ("testbed", 1, None), ("named", 30001, None), ("temporary", 30001, None)],
 )
-def test_a_worker_shows_the_testbeds_token_to_its_nodes_alone(
+def test_a_worker_sends_the_testbeds_token_only_to_the_testbeds_nodes(
     running: Path, kind: str, port: int, token: str | None
 ) -> None:
     told = {"addresses": [f"127.0.0.1:{port}"], "kind": kind, "scheme": "http", "follows": True}
@@ -116,7 +118,7 @@ def test_a_worker_shows_the_testbeds_token_to_its_nodes_alone(
 
 
 @pytest.mark.parametrize(("own", "first"), [("n1", "10.0.0.1:1"), ("another", "localhost:1"), (None, "localhost:1")])
-def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
+def test_each_node_is_listed_once_by_its_advertised_address_if_that_reaches_it(
     own: str | None, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def get(_: Access, address: str, *__: object) -> dict[str, object]:
@@ -129,7 +131,7 @@ def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
     assert find_target("localhost:1", "", {}).addresses == (first, "10.0.0.2:1")
 
 
-def test_a_node_that_joins_is_loaded_once_it_votes() -> None:
+def test_a_joining_node_receives_load_only_once_it_is_a_voter() -> None:
     reply = {"members": [{"id": name, "rest": f"{name}:1", "voter": name == "b"} for name in "abc"]}
     assert list(advertised(reply, ["a:1"])) == ["a", "b"]
 

@@ -17,7 +17,7 @@ def secured(tmp_path):
     return run_dir
 
 
-def test_unset_variables_are_set_and_withdrawn(secured):
+def test_only_unset_environment_variables_are_set_and_later_removed(secured):
     environ = {"DKV_TOKEN_FILE": "mine"}
     variables = ClientVariables(environ)
     variables.provide(NODES, secured)
@@ -26,7 +26,7 @@ def test_unset_variables_are_set_and_withdrawn(secured):
     assert environ == {"DKV_TOKEN_FILE": "mine"}
 
 
-def test_the_users_nodes_get_no_credentials_of_the_testbed(secured):
+def test_testbed_credentials_are_not_set_if_the_user_has_set_dkv_nodes(secured):
     environ = {"DKV_NODES": "127.0.0.1:31001"}
     ClientVariables(environ).provide(NODES, secured)
     assert environ == {"DKV_NODES": "127.0.0.1:31001"}
@@ -36,5 +36,5 @@ def test_the_users_nodes_get_no_credentials_of_the_testbed(secured):
     ("named", "is_warned"),
     [("", False), ("localhost:30002", False), ("127.0.0.1:30009,127.0.0.1:30001", False), ("127.0.0.1:31001", True)],
 )
-def test_only_the_nodes_of_another_cluster_are_a_warning(named, is_warned):
+def test_dkv_nodes_causes_a_warning_only_if_it_names_another_cluster(named, is_warned):
     assert bool(ClientVariables({"DKV_NODES": named}).warning(Target(NODES, OPEN, "--host"))) is is_warned

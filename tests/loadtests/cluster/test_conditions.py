@@ -32,12 +32,14 @@ def conditions():
         (replace(LEADING, peers={"n2.aa": Peer("n2", last_contact_s=0.7)}), False),
     ],
 )
-def test_what_the_leader_shows_of_a_change(conditions, now, is_unchanged):
+def test_a_change_in_the_cluster_is_detected_from_the_status_of_the_leader(conditions, now, is_unchanged):
     assert conditions.is_unchanged(LEADING, now) is is_unchanged
 
 
 @pytest.mark.parametrize("disturbance", ["nothing", "a command", "the leader", "a fault"])
-def test_all_nodes_are_asked_at_every_poll_until_the_cluster_is_calm(conditions, monkeypatch, tmp_path, disturbance):
+def test_all_nodes_are_queried_at_every_poll_until_the_cluster_is_stable(
+    conditions, monkeypatch, tmp_path, disturbance
+):
     world = SimpleNamespace(now=0.0, asked=[], is_unchanged=True, conditions=[conditions.Condition.of("n1", "leads")])
     monkeypatch.setattr(conditions, "time", SimpleNamespace(monotonic=lambda: world.now))
     poller = conditions.ClusterPoller(RunDir(tmp_path))
@@ -64,7 +66,7 @@ def test_all_nodes_are_asked_at_every_poll_until_the_cluster_is_calm(conditions,
     assert full_polls_in(2) == (1 if disturbance == "nothing" else 8)
 
 
-def test_nodes_that_the_testbed_does_not_run_are_judged_by_the_same_survey(conditions, monkeypatch):
+def test_conditions_of_nodes_outside_the_testbed_are_derived_from_their_status(conditions, monkeypatch):
     bodies = {
         "a:1": {"role": "leader", "term": 3, "voters": ["n1", "n2"]},
         "b:1": {"role": "leader", "term": 4, "voters": ["n2", "n3"], "troubles": [{"code": "lag", "message": ""}]},
@@ -77,7 +79,7 @@ def test_nodes_that_the_testbed_does_not_run_are_judged_by_the_same_survey(condi
     assert poll == conditions.Poll(expected, ("n2", "n3"))
 
 
-def test_a_node_that_refuses_its_status_is_not_silent(conditions, monkeypatch):
+def test_a_node_that_refuses_the_status_request_is_not_reported_as_unresponsive(conditions, monkeypatch):
     replies = [Reply(403, {"code": "FORBIDDEN"}), Reply(503, {"error": "busy"}), Reply(502, None), None]
     monkeypatch.setattr(observe, "get_all", lambda *_: replies)
     refused, *silent = conditions.of_nodes(["a:1", "b:1", "c:1", "d:1"], ANONYMOUS).conditions
@@ -96,7 +98,9 @@ def test_a_node_that_refuses_its_status_is_not_silent(conditions, monkeypatch):
         (["n1"], "health unknown · only 1 of 3 voters can be asked", None),
     ],
 )
-def test_headline_of_nodes_that_are_known_by_address(conditions, monkeypatch, answering, text, health):
+def test_the_headline_is_computed_for_nodes_that_are_known_only_by_address(
+    conditions, monkeypatch, answering, text, health
+):
     def reply(name):
         role = "leader" if name == "n1" else "follower"
         return Reply(200, {"role": role, "term": 3, "voters": ["n1", "n2", "n3"], "identity": f"{name}.aa"})

@@ -10,7 +10,7 @@ from dkv.errors import Busy
 
 
 @pytest.mark.parametrize(("key_s", "largest"), [(1e-6, range(500, 1_001)), (0.005, range(1, 150))])
-def test_requests_grow_only_on_a_fast_link(monkeypatch, key_s, largest):
+def test_preload_batches_grow_only_on_a_fast_link(monkeypatch, key_s, largest):
     sent = []
     monkeypatch.setattr(store_contents, "time", SimpleNamespace(monotonic=lambda: key_s * sum(map(len, sent))))
     client = SimpleNamespace(batch=lambda commands, atomic: sent.append(commands) or [])
@@ -19,13 +19,13 @@ def test_requests_grow_only_on_a_fast_link(monkeypatch, key_s, largest):
     assert max(map(len, sent)) in largest
 
 
-def test_error_of_the_last_command_is_raised():
+def test_an_error_in_the_last_command_of_a_preload_is_raised():
     client = SimpleNamespace(batch=lambda commands, atomic: [Busy("too many requests")])
     with pytest.raises(Busy):
         store_contents.write(client, records.batches(1, "v"), is_sharded=True)
 
 
-def test_a_node_of_a_sharded_cluster_holds_only_its_groups():
+def test_the_memory_estimate_of_a_sharded_node_counts_only_its_own_groups():
     memory = {"used_bytes": 100_000, "limit_bytes": 1_000_000}
     client = SimpleNamespace(status=lambda: {"memory": memory}, get=lambda key: None)
     shards = {"slots": [1, 1, 1, 2], "groups": [{"replicas": ["n1"], "slots": 3}, {"replicas": ["n2"], "slots": 1}]}

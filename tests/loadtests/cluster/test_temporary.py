@@ -9,7 +9,9 @@ from dkv_harness.survey.survey import Member, State, Survey
 @pytest.mark.parametrize(
     ("voters", "code", "is_ready"), [("n1 n2", NO_VOTE, False), ("n1", "lag", False), ("n1 n2", "lag", True)]
 )
-def test_the_leader_and_the_node_must_know_of_its_vote(voters: str, code: str, is_ready: bool) -> None:
+def test_a_cluster_is_ready_only_when_both_leader_and_node_know_that_the_node_votes(
+    voters: str, code: str, is_ready: bool
+) -> None:
     statuses = {
         "n1": NodeStatus("leader", 1, voters=tuple(voters.split())),
         "n2": NodeStatus("follower", 1, troubles=(Trouble(code, ""),)),

@@ -4,7 +4,7 @@ import pytest
 from dkv_harness.load.cluster.traffic import Traffic, served_in
 
 
-def test_only_requests_for_data_count() -> None:
+def test_only_data_requests_count_as_client_traffic() -> None:
     counts = {"/": 1, "/v1/kv/{key}": 2, "/status": 4, "/v1/shards": 8, "/metrics": 16}
     lines = [f'dkv_http_requests_total{{code="200",route="{route}"}} {count}.0' for route, count in counts.items()]
     assert served_in("\n".join(lines).encode()) == 3

@@ -31,7 +31,7 @@ def line(users, in_flight, generator_share, has_our_users=True, succeeded=1, fai
         (100, 90, 0.97, f"the load generator, which took 97% of a core; with --processes, {FIND}"),
     ],
 )
-def test_the_line_names_the_limit_and_the_flag(users, in_flight, generator_share, told):
+def test_the_bottleneck_line_names_the_limiting_component_and_the_flag_to_use(users, in_flight, generator_share, told):
     assert line(users, in_flight, generator_share) == told
 
 
@@ -43,11 +43,11 @@ def test_the_line_names_the_limit_and_the_flag(users, in_flight, generator_share
         (2, 1, "the users' number: "),
     ],
 )
-def test_a_cluster_that_does_not_serve_is_the_limit_even_for_one_user(succeeded, failed, told):
+def test_a_cluster_that_does_not_serve_is_the_bottleneck_even_for_one_user(succeeded, failed, told):
     assert line(1, 0.99, 0.1, succeeded=succeeded, failed=failed).startswith(told)
 
 
-def test_an_application_is_not_told_of_a_flag_that_it_cannot_use():
+def test_the_bottleneck_line_for_an_application_does_not_suggest_find_limit():
     assert line(50, 45, 0.1, False).startswith("the application: 50 users")
     assert not any("--dkv-find-limit" in line(50, in_flight, share, False) for in_flight in (1, 45) for share in (0, 1))
 
@@ -62,5 +62,5 @@ def test_an_application_is_not_told_of_a_flag_that_it_cannot_use():
         (20, {"waiting": 0.2, "machine": 0.99}, "the users' number and pauses"),
     ],
 )
-def test_a_generator_with_half_a_core_may_be_starved(in_flight, conditions, told):
+def test_a_load_generator_using_half_a_core_may_be_diagnosed_as_short_of_cpu(in_flight, conditions, told):
     assert line(256, in_flight, 0.5, **conditions).startswith(told)

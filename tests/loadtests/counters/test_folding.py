@@ -88,26 +88,26 @@ def assert_same(requests, required, **options):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_folded_rows_and_warnings_match_exact_ones(seed):
+def test_aggregated_requests_give_the_same_rows_and_warnings_as_individual_ones(seed):
     assert_same(list(drawn(seed)), "stall<1s,pay.stall<4500ms,events.failures=0")
 
 
-def test_sparse_requests_still_get_a_warning():
+def test_sparse_requests_still_cause_a_warning_after_aggregation():
     requests = [each for each in steady() if not 25 < each.began_s < 28]
     assert "too sparse, up to 2.99 s apart" in assert_same(requests, "stall<1s").warnings[0]
 
 
-def test_outage_longer_than_the_kept_requests():
+def test_an_outage_longer_than_the_retention_of_requests_is_measured_in_full():
     requests = [each._replace(code="BUSY") if 15 <= each.began_s < 45 else each for each in steady()]
     row = assert_same(requests, "stall<1s").costs[1]
     assert (row.stall_ms, row.recovery_ms) == (pytest.approx(30_010), math.inf)
 
 
-def test_reset_drops_only_the_rows_outside_windows():
+def test_a_statistics_reset_drops_only_the_rows_outside_event_windows():
     assert_same(steady(), "stall<1s", each_second=lambda ledger, second: second == 56 and ledger.cut())
 
 
-def test_open_request_holds_up_the_folding():
+def test_an_unanswered_request_delays_the_aggregation_and_is_counted_as_a_failure():
     def note_open(ledger, second):
         ledger.users[""] = Users([Wait(12, second - 12, "GET", "look")] if second > 12 else [])
 
@@ -145,7 +145,7 @@ def test_only_recent_requests_are_kept():
     assert ledger.folded.successes.during(range(END_S), LOOK).total() == 10 * END_S
 
 
-def test_compressed_seconds_keep_their_latencies():
+def test_compressed_timeline_seconds_keep_their_latencies():
     rng = Random(1)
     compressed, plain = Timeline(), Timeline()
     seconds = range(2 * UNCOMPRESSED_S)

@@ -18,7 +18,7 @@ def measured() -> Latencies:
     return latencies
 
 
-def test_the_table() -> None:
+def test_the_latency_table_shows_counts_rates_percentiles_and_failures_by_code() -> None:
     head, gets, failed, by_code = measured().lines(seconds=10)
     assert " ".join(gets.split()) == "kv:get 1000 100.0 500 µs 900 µs 990 µs 999 µs 1.00 ms"
     assert head.split()[0] == "succeeded"
@@ -26,7 +26,7 @@ def test_the_table() -> None:
     assert by_code.split() == ["kv:set", "2", "NO_LEADER"]
 
 
-def test_workers_add_up() -> None:
+def test_latencies_reported_by_a_worker_are_added_to_those_of_the_master() -> None:
     sent = json.loads(json.dumps(measured().encode()))
     master = measured()
     master.add(sent)
@@ -36,11 +36,11 @@ def test_workers_add_up() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "micros"), [(0.0, 1), (1e9, HIGHEST_US)])
-def test_extremes_are_kept_within_bounds(seconds: float, micros: int) -> None:
+def test_extreme_latencies_are_clamped_to_the_range_of_the_histogram(seconds: float, micros: int) -> None:
     latencies = Latencies()
     latencies.succeeded("kv:get", seconds)
     assert latencies.histogram().get_max_value() == pytest.approx(micros, rel=0.01)
 
 
-def test_nothing_went_wrong() -> None:
+def test_the_latency_table_says_no_failures_if_there_were_none() -> None:
     assert Latencies().lines(1)[-1] == "no failures"

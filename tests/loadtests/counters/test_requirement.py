@@ -42,12 +42,12 @@ def measured() -> Window:
         ("get.rate>=99", "scan.p99<1s"),
     ],
 )
-def test_each_kind_of_term_holds_and_misses(held: str, missed: str) -> None:
+def test_each_kind_of_requirement_term_can_be_met_and_missed(held: str, missed: str) -> None:
     findings = judge(parse_requirement(f"{held}, {missed}"), measured().latencies, 10)
     assert [finding.held for finding in findings] == [True, False]
 
 
-def test_what_was_missed_is_named_last_with_its_value() -> None:
+def test_missed_requirements_are_listed_last_with_their_measured_values() -> None:
     findings = judge(parse_requirement("max<20ms,failures<0.1%,rate>50"), measured().latencies, 10)
     assert verdict_lines(findings) == [
         "requirement held: rate>50 (was 99.8)",
@@ -56,7 +56,7 @@ def test_what_was_missed_is_named_last_with_its_value() -> None:
 
 
 @pytest.mark.parametrize("text", ["p99<1s", "failures<1%", "failures=0", "rate>0"])
-def test_a_run_without_requests_misses_everything(text: str) -> None:
+def test_a_run_without_requests_misses_every_requirement(text: str) -> None:
     assert not judge(parse_requirement(text), Latencies(), 10)[0].held
 
 
@@ -78,7 +78,7 @@ def test_a_run_without_requests_misses_everything(text: str) -> None:
         ("put.p99<1ms", "no kind of request"),
     ],
 )
-def test_what_cannot_be_read_or_can_never_hold_is_refused(text: str, told: str) -> None:
+def test_a_malformed_or_unsatisfiable_requirement_is_refused(text: str, told: str) -> None:
     with pytest.raises(ValueError, match=told):
         check_names(parse_requirement(text))
 
@@ -94,6 +94,8 @@ def test_what_cannot_be_read_or_can_never_hold_is_refused(text: str, told: str) 
         ("failures<1%,max<1ms", 0, 1),
     ],
 )
-def test_failed_requests_need_a_term_on_all_or_the_exit_code_0(text: str, on_error: int, code: int) -> None:
+def test_failed_requests_fail_the_run_unless_a_term_or_the_exit_code_option_allows_them(
+    text: str, on_error: int, code: int
+) -> None:
     verdict = verdict_of(Plan(terms=parse_requirement(text)), measured(), code_on_error=on_error)
     assert (verdict.exit_code, verdict.conclusion()[-1]) == (code, "verdict: FAILED" if code else "verdict: PASSED")

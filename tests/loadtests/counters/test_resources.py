@@ -26,7 +26,7 @@ def test_mean_weighs_intervals_by_their_counts(from_s, to_s, mean):
     assert fsyncs((0, 100, 7), (2, 110, 17), (4, 260, 47))(from_s, to_s) == mean
 
 
-def test_restart_leaves_a_gap():
+def test_an_interval_in_which_the_counters_restarted_has_no_mean():
     mean = fsyncs((0, 50, 50), (1, 60, 60), (2, 3, 1), (3, 33, 11))
     assert (mean(1, 2), mean(0, 3)) == (None, 2)
 
@@ -36,7 +36,7 @@ def test_long_test_keeps_its_overall_mean():
     assert fsyncs(*((at_s, at_s**2, at_s) for at_s in range(end_s + 1)))(0, end_s) == end_s
 
 
-def test_profile_from_a_nodes_metrics():
+def test_fsync_commit_lag_and_round_trip_times_are_read_from_a_nodes_metrics():
     metrics = Metrics("0")
     resources = Resources()
     for at_s in (0, 1):
@@ -52,11 +52,11 @@ def test_profile_from_a_nodes_metrics():
 
 
 @pytest.mark.parametrize("body", [b"", b'{"error":"FORBIDDEN"}', b"\xff\nprocess_cpu_seconds_total NaN\n"])
-def test_other_body_tells_nothing(body):
+def test_a_body_that_is_not_dkv_metrics_gives_no_usage_readings(body):
     assert usage.in_metrics("n1", body) == usage.Used()
 
 
-def test_own_child_is_no_other_program(monkeypatch):
+def test_the_cpu_time_of_a_child_process_is_not_attributed_to_other_programs(monkeypatch):
     def others_s():
         core = SimpleNamespace(user=0, nice=0, system=0)
         monkeypatch.setattr(psutil, "cpu_times", lambda percpu: [core])

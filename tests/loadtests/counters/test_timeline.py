@@ -24,11 +24,11 @@ def with_faults_at(*seconds: int) -> Timeline:
     return timeline
 
 
-def test_a_fault_lasts_until_it_is_seen_to_be_over_and_may_come_again() -> None:
+def test_a_fault_span_ends_at_the_first_poll_without_it_and_a_recurrence_is_a_new_span() -> None:
     assert with_faults_at(101, 102, 108, 109).spans == [Span(KILLED, 101, 103), Span(KILLED, 108, 109)]
 
 
-def test_the_seconds_of_workers_are_added_once() -> None:
+def test_the_per_second_counts_of_each_worker_are_added_to_the_master_only_once() -> None:
     master, one, other = Timeline(), with_faults_at(), with_faults_at(101)
     for worker in (one, other, one):
         master.add(worker.take())
@@ -38,7 +38,7 @@ def test_the_seconds_of_workers_are_added_once() -> None:
     )
 
 
-def test_a_fault_is_drawn_where_its_failures_are() -> None:
+def test_the_bar_of_a_fault_is_drawn_at_the_same_time_position_as_its_failures() -> None:
     page = with_timeline(REPORT, with_faults_at(105))
     svg = ElementTree.fromstring(page[page.index("<svg") : page.index("</div></section>")])
     (bar,) = svg.findall("{*}rect")
@@ -48,14 +48,14 @@ def test_a_fault_is_drawn_where_its_failures_are() -> None:
     assert min(points, key=lambda point: point[1])[0] == float(bar.get("x"))
 
 
-def test_the_chart_is_added_once_at_the_end_and_only_after_a_run() -> None:
+def test_the_chart_is_appended_to_the_report_once_and_only_if_the_timeline_has_data() -> None:
     page = with_timeline(REPORT, with_faults_at())
     assert page.startswith(REPORT.removesuffix("</body>") + "<style>")
     assert with_timeline(page, with_faults_at()) == page
     assert with_timeline(REPORT, Timeline()) == REPORT
 
 
-def test_a_change_of_the_voters_is_an_event_and_an_election_is_none() -> None:
+def test_the_timeline_records_voter_changes_but_ignores_polls_during_an_election() -> None:
     timeline = Timeline()
     for at_s, voters in enumerate([None, "ab", None, "ab", "abc", "bc"]):
         timeline.note_poll(at_s, [], 1, voters)
@@ -65,14 +65,14 @@ def test_a_change_of_the_voters_is_an_event_and_an_election_is_none() -> None:
     ]
 
 
-def test_processor_time_has_a_gap_where_a_node_restarted() -> None:
+def test_cpu_usage_has_a_gap_where_a_node_restarted() -> None:
     timeline = Timeline()
     for at_s, cpu_s in ((0, 5.0), (1, 5.5), (2, 0.25), (4, 0.75)):
         timeline.used(at_s, {"n1": Usage(cpu_s, 7)})
     assert timeline.cores == {"n1": {0: 0.5, 2: 0.25, 3: 0.25}}
 
 
-def test_percentiles_of_a_second_are_right_to_a_per_cent() -> None:
+def test_per_second_percentiles_are_accurate_to_one_per_cent() -> None:
     timeline = Timeline()
     for took_ms in range(1, 1_001):
         timeline.request(7.5, took_ms, failed=False)

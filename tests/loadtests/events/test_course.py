@@ -23,7 +23,7 @@ from tests.loadtests.verdict.plans import RESTART, plan_of
         ("rate>0.1", 11, 11, True),
     ],
 )
-def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
+def test_the_load_continues_after_the_last_event_until_open_requests_succeed_or_fail(
     monkeypatch: pytest.MonkeyPatch, required: str, answered_s: float, ended_s: float, held: bool
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
@@ -53,7 +53,7 @@ def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
     ("strained", "lowerings", "rates", "has_events"),
     [(0, 0, [500], True), (1, 0, [500, 500], True), (2, 0, [500, 500], False), (2, 3, [500, 500, 200], True)],
 )
-def test_a_strained_quiet_window_is_repeated_once(monkeypatch, strained, lowerings, rates, has_events) -> None:
+def test_an_overloaded_quiet_window_is_repeated_once(monkeypatch, strained, lowerings, rates, has_events) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.events import course
 

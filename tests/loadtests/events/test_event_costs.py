@@ -51,7 +51,7 @@ def refuses(at_s: float) -> tuple[float, str]:
 
 
 @pytest.mark.parametrize(("write", "failures"), [(waits, {}), (refuses, {"NO_LEADER": 120})])
-def test_a_stall_of_known_length_is_the_same_whether_writes_wait_or_fail(write: Write, failures: dict) -> None:
+def test_a_stall_has_the_same_measured_length_whether_writes_wait_or_fail(write: Write, failures: dict) -> None:
     quiet, event = rows(write)
     assert (quiet.stall_ms, quiet.slow_per_cent, quiet.p99_ms, quiet.rate_per_s) == (2, 0, 2, 200)
     assert (event.write_stall_ms, event.recovery_ms) == pytest.approx((1_200, 1_200), abs=15)
@@ -63,7 +63,9 @@ def test_a_stall_of_known_length_is_the_same_whether_writes_wait_or_fail(write: 
     ("after", "stall_ms", "recovery_ms"),
     [(USUAL, 2, 0), ((0.03, ""), 30, math.inf), ((0.001, "BUSY"), math.inf, math.inf)],
 )
-def test_what_lasts(after: tuple[float, str], stall_ms: float, recovery_ms: float) -> None:
+def test_a_permanent_change_after_an_event_is_reflected_in_its_stall_and_recovery(
+    after: tuple[float, str], stall_ms: float, recovery_ms: float
+) -> None:
     event = rows(lambda at_s: after if at_s >= 5 else USUAL)[1]
     assert (event.stall_ms, event.recovery_ms) == (stall_ms, recovery_ms)
     assert ("never" in list(lines([event]))[2]) is math.isinf(recovery_ms)
@@ -87,12 +89,12 @@ def verdict(required: str, table: Measured) -> Verdict:
     ],
 )
 @pytest.mark.slow
-def test_a_requirement_of_each_event_or_of_one(held: str, missed: str) -> None:
+def test_a_requirement_can_apply_to_every_event_or_to_a_single_one(held: str, missed: str) -> None:
     table = measured(refuses, EventWindow("start all", 9, 9, 10))
     assert [verdict(text, table).exit_code for text in (held, missed)] == [0, 1]
 
 
-def test_the_worst_event_is_named() -> None:
+def test_a_missed_requirement_names_the_event_with_the_worst_value() -> None:
     assert verdict("stall<1s", measured(waits)).missed[0] == "requirement MISSED: stall<1s (was 1.20s in event 1)"
 
 
@@ -103,7 +105,7 @@ def test_an_event_that_did_not_happen_fails_the_run(window: EventWindow) -> None
     assert any(line.startswith("event 2 MISSED: ") for line in found.missed)
 
 
-def test_a_kind_of_request_that_was_not_made_has_no_stall() -> None:
+def test_a_window_without_writes_has_no_write_stall() -> None:
     (row,) = costs([Request(1, 0.002, False, "")], [EventWindow("quiet", 0, 0, 4)])
     assert (row.write_stall_ms, row.read_stall_ms) == (None, 2)
 
@@ -138,7 +140,9 @@ def test_each_request_is_in_one_row_even_if_its_event_did_not_happen() -> None:
         (99, "stall<50ms,failures<2", "events.failures=0", "was 1 in the rest"),
     ],
 )
-def test_requests_outside_the_windows_are_in_the_gates(step: int, held: str, missed: str, told: str) -> None:
+def test_requests_outside_the_event_windows_count_towards_the_requirements(
+    step: int, held: str, missed: str, told: str
+) -> None:
     assert verdict(held, with_one_failure(step)).missed == []
     assert told in verdict(missed, with_one_failure(step)).missed[0]
 
@@ -155,12 +159,12 @@ def with_hiccup(write: Write, from_s: float, to_s: float) -> Cost:
 
 
 @pytest.mark.parametrize("from_s", [4.9, 5.3, 6.19, 8], ids=["at its start", "within", "at its end", "later"])
-def test_a_hiccup_of_the_generator_neither_lengthens_nor_hides_a_stall(from_s: float) -> None:
+def test_a_pause_of_the_load_generator_neither_lengthens_nor_hides_a_stall(from_s: float) -> None:
     row = with_hiccup(waits, from_s, from_s + 0.4)
     assert (row.stall_ms, row.recovery_ms) == pytest.approx((1_200, 1_200), abs=25)
 
 
-def test_a_generator_that_delays_most_requests_excuses_none() -> None:
+def test_generator_delays_are_not_subtracted_from_a_stall_if_they_affect_most_requests() -> None:
     row = with_hiccup(waits, 4.5, 8)
     assert row.stall_ms == pytest.approx(3_500, abs=25)
     assert "delayed most requests" in list(lines([row]))[-1]

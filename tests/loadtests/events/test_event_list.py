@@ -9,11 +9,11 @@ from dkv_harness.experiment.event_list import Event, check_names, left_out, pars
 from dkv_harness.load.options import flags
 
 
-def test_all_is_churn_and_slow() -> None:
+def test_the_event_list_all_expands_to_churn_followed_by_slow() -> None:
     assert parse_events("all") == parse_events("churn; slow")
 
 
-def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path) -> None:
+def test_an_event_file_with_comments_and_times_is_parsed_and_survives_formatting(tmp_path: Path) -> None:
     (tmp_path / "list").write_text(
         "\ufeff# first\r\nat 10s  kill n1,leader:2 ; add\n\nat 1.5m slow n1 any 5ms # last\n"
     )
@@ -40,23 +40,23 @@ def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path
         ("@no-such-file", "cannot be read"),
     ],
 )
-def test_a_list_that_cannot_be_read(text: str, told: str) -> None:
+def test_a_malformed_event_list_is_refused(text: str, told: str) -> None:
     with pytest.raises(ValueError, match=f"^--dkv-events: .*{told}"):
         flags.plan_of(flags.completed(Namespace(dkv_events=text)))
 
 
-def test_a_fault_that_a_system_lacks_is_left_out_with_the_command_that_ends_it() -> None:
+def test_an_unsupported_fault_is_skipped_together_with_the_command_that_ends_it() -> None:
     events = parse_events("isolate n1; heal; isolate n1; throttle n2 5%; heal; heal; add")
     reasons = left_out(events, lambda event: "no links" if event.verb == "isolate" else "")
     assert reasons == ["no links", "the fault that it ends is left out", "no links", "", "", "", ""]
 
 
-def test_a_list_may_last_for_hours_at_any_rate() -> None:
+def test_a_list_of_a_thousand_events_over_five_hours_is_accepted_at_a_high_rate() -> None:
     options = Namespace(dkv_events="transfer;" * 999 + "at 5h transfer", dkv_rate="5000")
     assert len(flags.plan_of(flags.completed(options)).events) == 1_000
 
 
-def test_a_node_must_be_there_or_have_been_added() -> None:
+def test_an_event_may_name_only_nodes_that_exist_or_were_added_earlier() -> None:
     check_names(parse_events("kill n1; add; kill n2"), ["n1"])
     with pytest.raises(ValueError, match="there is no n2, only n1"):
         check_names(parse_events("partition n1/n2; add"), ["n1"])
@@ -75,7 +75,7 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
         {"dkv_require": "slow<5"},
     ],
 )
-def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> None:
+def test_flags_that_conflict_with_an_event_list_are_refused(options: dict[str, object]) -> None:
     with pytest.raises(ValueError, match=r"^--dkv-"):
         flags.plan_of(flags.completed(Namespace(**{"dkv_events": "add", **options})))
 
@@ -90,6 +90,6 @@ def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> Non
         ("at 5s pause n1; at 6s resume n1", False),
     ],
 )
-def test_only_a_timed_signal_overtakes_a_timed_command_that_waits(text: str, does: bool) -> None:
+def test_only_a_timed_signal_event_may_run_before_an_earlier_timed_event_has_finished(text: str, does: bool) -> None:
     earlier, later = parse_events(text)
     assert overtakes(later, earlier) is does

@@ -16,6 +16,6 @@ from dkv_harness.results.request_log import Request
     ],
     ids=["a few slow", "many slow", "one pause", "distant", "busy generator"],
 )
-def test_a_slow_p99_or_a_busy_generator_is_strain(slow, core_share, idle_latency_s, wanted):
+def test_a_high_p99_or_a_busy_load_generator_counts_as_overload(slow, core_share, idle_latency_s, wanted):
     requests = [Request(number / 250, 0.08 if number in slow else 0.005, True, "") for number in range(1000)]
     assert is_strained(requests, core_share, idle_latency_s) is wanted

@@ -45,7 +45,7 @@ class Store:
     ("flaw", "validity", "code"),
     [("", Validity.VALID, 0), ("loses its oldest key", Validity.INVALID, 1), ("is down", Validity.UNKNOWN, 1)],
 )
-def test_a_run_that_lost_a_write_is_red(
+def test_a_run_that_lost_a_write_fails(
     flaw: str, validity: Validity, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recorded_clients, "PAUSE_S", 0.001)
@@ -59,7 +59,7 @@ def test_a_run_that_lost_a_write_is_red(
 
 
 @pytest.mark.parametrize(("flaw", "validity"), [("", Validity.VALID), ("loses its oldest key", Validity.INVALID)])
-def test_keys_of_compressed_batches_are_read_and_judged(flaw, validity, monkeypatch):
+def test_keys_in_compressed_history_batches_are_still_read_back_and_checked(flaw, validity, monkeypatch):
     monkeypatch.setattr(recorded_clients, "PAUSE_S", 0.001)
     monkeypatch.setattr(recorded_clients, "PROGRESS_S", 0)
     monkeypatch.setattr(batched_history, "KEYS_PER_BATCH", 4)
@@ -89,7 +89,7 @@ def test_a_batch_is_compressed_only_after_its_last_operation(monkeypatch):
     assert sorted(history._compressed) == [0, 1]
 
 
-def test_the_timeout_of_the_verdict_begins_again_with_each_progress(monkeypatch):
+def test_the_timeout_for_the_verdict_restarts_at_each_progress_message(monkeypatch):
     judged = recorded_clients.unjudged("the last message")
     child = MagicMock()
     child.receive.side_effect = ["ready", 10, 20, judged]

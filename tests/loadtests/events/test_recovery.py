@@ -43,7 +43,7 @@ def recovery_s(command_s, found):
         pytest.param(0, [(3, 3.6)], 0, id="a pause long after a short command"),
     ],
 )
-def test_settling_counts_from_the_end_of_the_command(command_s, stalls, expected_s):
+def test_the_settling_period_of_a_recovery_counts_from_the_end_of_the_event_command(command_s, stalls, expected_s):
     assert recovery_s(command_s, requests(stalls)) == pytest.approx(expected_s, abs=0.01)
 
 
@@ -58,17 +58,17 @@ def test_settling_counts_from_the_end_of_the_command(command_s, stalls, expected
         pytest.param([], [0.2 * step + 0.1 for step in range(50)], math.inf, id="a few until the end"),
     ],
 )
-def test_a_single_failure_counts_only_if_the_quiet_window_had_none(stalls, failed_s, expected_s):
+def test_a_single_failure_extends_the_recovery_only_if_the_quiet_window_had_none(stalls, failed_s, expected_s):
     assert recovery_s(0, requests(stalls, failed_s)) == pytest.approx(expected_s, abs=0.01)
 
 
 @pytest.mark.parametrize("command_s", [0, 5, 20])
-def test_a_lasting_slowdown_never_recovers(command_s):
+def test_a_permanent_slowdown_gives_an_infinite_recovery_time(command_s):
     slowed = [each._replace(took_s=0.02) if each.began_s > COMMAND_S + 1 else each for each in requests()]
     assert recovery_s(command_s, slowed) == math.inf
 
 
-def test_a_long_test_may_sum_up_requests_while_the_command_still_runs():
+def test_recovery_time_is_correct_if_requests_are_aggregated_while_the_command_runs():
     found = requests([(3, 3.6)])
     quiet, done = windows(5)
     table = FoldedTable(float)

@@ -36,11 +36,11 @@ def codes_of(deliveries, series=FLAG, opened_s=-5.0):
         pytest.param([(4, 3), (8, 7)], 6.5, [""], id="a change from before the opening"),
     ],
 )
-def test_a_flags_deliveries_are_judged(deliveries, opened_s, codes):
+def test_deliveries_of_feature_flag_changes_are_reported_with_the_expected_codes(deliveries, opened_s, codes):
     assert codes_of([("f", *each) for each in deliveries], FLAG, opened_s) == codes
 
 
-def test_a_delay_counts_from_when_the_change_was_due_until_its_last_key():
+def test_delivery_delay_runs_from_the_due_time_of_a_change_to_its_last_delivered_key():
     changes = Changes(DEPLOY, 0)
     assert changes.heard("a", 1, 1, 1.0, 1.1) + changes.heard("b", 1, 1, 1.0, 1.2) == []
     assert changes.heard("c", 1, 1, 1.0, 3.0) == [Report("deploy", 2.0)]
@@ -56,14 +56,14 @@ def by_groups(rng, lost=None):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_keys_of_several_groups_are_judged_each_by_itself(seed):
+def test_deliveries_from_several_raft_groups_are_checked_separately_for_each_key(seed):
     rng = Random(seed)
     assert codes_of(by_groups(rng), DEPLOY) == [""] * 20
     codes = codes_of(by_groups(rng, lost=(rng.choice("abc"), rng.randrange(19))), DEPLOY)
     assert [code for code in codes if code] == [MISSED]
 
 
-def test_an_overdue_change_is_reported_once_for_each_limit():
+def test_an_overdue_change_is_reported_once_per_timeout_period():
     changes = Changes(FLAG, -5)
     changes.heard("f", 1, 0, 0.0, 0.1)
     found = [report for now_s in range(25) for report in changes.overdue(now_s, 10)]
@@ -71,7 +71,7 @@ def test_an_overdue_change_is_reported_once_for_each_limit():
 
 
 @pytest.mark.parametrize("is_watch_first", [True, False])
-def test_a_lost_registration_is_reported_once_and_the_next_as_a_success(is_watch_first):
+def test_a_lost_registration_is_one_failure_and_the_re_registration_is_a_success(is_watch_first):
     presence = Presence(0)
     assert presence.registered(0, 0.5) == []
     assert presence.registered(5, 1) == [Report("registration", 1)]
@@ -82,7 +82,7 @@ def test_a_lost_registration_is_reported_once_and_the_next_as_a_success(is_watch
     assert presence.waiting_since_s == math.inf
 
 
-def test_a_lost_lock_is_one_failure_and_the_vacancy_is_the_next_leaders_time():
+def test_a_lost_lock_is_one_failure_and_the_next_holder_reports_the_time_without_a_leader():
     leadership, held = Leadership(), {"a": True}
     leadership.joined("a", 0)
     leadership.joined("b", 1)
@@ -97,7 +97,7 @@ def test_a_lost_lock_is_one_failure_and_the_vacancy_is_the_next_leaders_time():
     ("is_held", "has_resigned", "codes"),
     [(True, False, ["TWO_LEADERS"]), (False, False, ["LOCK_LOST", ""]), (True, True, [""])],
 )
-def test_a_second_holder_is_a_second_leader_only_while_the_first_leads(is_held, has_resigned, codes):
+def test_a_second_lock_holder_is_an_error_only_while_the_first_still_holds_the_lock(is_held, has_resigned, codes):
     leadership = Leadership()
     leadership.joined("a", 0)
     leadership.acquired("a", lambda: is_held, 1)
@@ -107,20 +107,20 @@ def test_a_second_holder_is_a_second_leader_only_while_the_first_leads(is_held, 
 
 
 @pytest.mark.parametrize(("removed_s", "took_s", "code"), [(12, 1, ""), (10.99, 0, ""), (10.9, 0, "EXPIRED_EARLY")])
-def test_an_expiry_counts_from_the_end_of_the_ttl(removed_s, took_s, code):
+def test_the_expiry_delay_is_measured_from_the_end_of_the_ttl(removed_s, took_s, code):
     expiries = Expiries(10)
     expiries.sent("k", 1)
     assert expiries.removed("k", removed_s) + expiries.removed("k", 99) == [Report("expiry", took_s, code)]
 
 
-def test_keys_that_never_expire_are_forgotten():
+def test_the_oldest_unexpired_key_is_forgotten_when_too_many_are_tracked():
     expiries = Expiries(10)
     for number in range(detectors.DEAD_KEYS_MAX + 1):
         expiries.sent(str(number), 0)
     assert (len(expiries.removed("0", 20)), len(expiries.removed("1", 20))) == (0, 1)
 
 
-def test_a_shape_has_the_classs_settings_and_the_flags_rate():
+def test_the_fleet_shape_takes_its_settings_from_the_class_and_its_rate_from_the_flag():
     shape = shape_of(SimpleNamespace(__name__="Mine", **SETTINGS), "t", 50)
     assert [(each.name, len(each.keys), each.period_s) for each in shape.series] == [
         ("flag", 1, 0.02),
@@ -133,7 +133,7 @@ def test_a_shape_has_the_classs_settings_and_the_flags_rate():
 @pytest.mark.parametrize(
     ("name", "value"), [("ttl_s", 0), ("ttl_s", "10s"), ("deploy_keys", 1001), ("contenders", 1.5)]
 )
-def test_a_wrong_attribute_is_refused_by_its_name(name, value):
+def test_an_invalid_class_attribute_is_refused_with_its_name(name, value):
     with pytest.raises(ValueError, match=rf"Mine\.{name} is .*: expected a"):
         shape_of(SimpleNamespace(__name__="Mine", **SETTINGS | {name: value}), "t", None)
 

@@ -7,7 +7,7 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 
 
-def test_a_ramp_asks_for_its_area_and_ends() -> None:
+def test_a_rate_ramp_sends_the_integral_of_its_rates_and_then_ends() -> None:
     options = flags.completed(Namespace(dkv_rate="2s:100,1s:100,0s:20,1s:20"))
     edits = Edits(options)
     rates = [edits.rate_at(70 + step / 4) for step in range(17)]
@@ -16,7 +16,7 @@ def test_a_ramp_asks_for_its_area_and_ends() -> None:
     assert edits.rate_varies
 
 
-def test_an_edited_rate_is_followed_and_noted() -> None:
+def test_a_rate_edited_during_a_test_takes_effect_and_is_recorded() -> None:
     edits = Edits(options := flags.completed(Namespace(dkv_rate=50)))
     options.dkv_rate = "50"
     assert (list(edits.follow()), edits.rate_varies) == ([], False)
@@ -35,7 +35,7 @@ def test_an_edited_rate_is_followed_and_noted() -> None:
         ({}, "dkv_keys", 7, "needs a new test"),
     ],
 )
-def test_an_edit_that_cannot_take_effect_is_told_once_and_undone(
+def test_an_edit_that_cannot_take_effect_is_reported_once_and_undone(
     before: dict, name: str, value: object, why: str
 ) -> None:
     edits = Edits(options := flags.completed(Namespace(**before)))

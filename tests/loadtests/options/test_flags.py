@@ -31,12 +31,12 @@ def plan(flags: str) -> Plan:
     return plan_of(parser.parse_args(flags.split()))
 
 
-def test_without_options_there_is_a_closed_loop() -> None:
+def test_without_options_the_plan_is_the_default_closed_loop() -> None:
     assert plan("") == plan_of(completed(None)) == plan_of(completed(argparse.Namespace())) == Plan()
 
 
 @pytest.mark.parametrize("name", ["e", "E", "ycsb-e"])
-def test_a_workload_by_its_letter_or_its_name(name: str) -> None:
+def test_a_ycsb_workload_can_be_selected_by_its_letter_or_its_name(name: str) -> None:
     assert plan(f"--dkv-workload {name}").workload is WORKLOADS["ycsb-e"]
 
 
@@ -48,7 +48,7 @@ def test_a_workload_by_its_letter_or_its_name(name: str) -> None:
         ("--dkv-require rate>9", 500, ["rate>9", "p99<100ms", "failures<0.1%"]),
     ],
 )
-def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate: int, terms: list[str]) -> None:
+def test_a_limit_search_always_has_a_starting_rate_and_a_requirement(flags: str, rate: int, terms: list[str]) -> None:
     found = plan(f"--dkv-find-limit {flags}")
     assert (found.rate_per_s, [term.text for term in found.terms]) == (rate, terms)
 
@@ -70,7 +70,7 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
         "--dkv-read-share=1 --dkv-workload=a",
     ],
 )
-def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
+def test_an_invalid_value_is_refused_with_the_name_of_its_flag(flags: str) -> None:
     with pytest.raises(ValueError, match=f"^{flags.split()[0].partition('=')[0]}"):
         plan(flags)
 
@@ -91,7 +91,9 @@ def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: 
 
 
 @pytest.mark.parametrize("first", ["kill leader # x; add", "@~/drill #1.txt", "# a drill\nkill leader\n"])
-def test_each_list_of_events_is_read_alone(first: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_event_flags_are_parsed_separately_and_then_joined(
+    first: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "drill #1.txt").write_text("# a drill\r\nkill leader # now", "utf-16")
     add_flags(parser := argparse.ArgumentParser())
@@ -110,38 +112,40 @@ def test_each_list_of_events_is_read_alone(first: str, tmp_path: Path, monkeypat
         ("dkv_system", ["dkv"], ["mine:Store"]),
     ],
 )
-def test_a_visitor_names_no_file_of_its_own(field: str, taken: list, refused: list, tmp_path: Path) -> None:
+def test_a_web_ui_visitor_cannot_name_files_outside_the_allowed_directory(
+    field: str, taken: list, refused: list, tmp_path: Path
+) -> None:
     (tmp_path / "link").symlink_to(tmp_path.parent)
     given = {"dkv_events": "@drill", "dkv_out": "/kept", "dkv_system": "dkv"}
     assert [value for value in taken + refused if forbidden({field: value}, given, tmp_path)] == refused
 
 
 @pytest.mark.parametrize(("text", "keys"), [("5000", 5_000), ("1_000", 1_000), ("10k", 10_000), ("1M", 1_000_000)])
-def test_a_number_of_keys_may_have_a_multiple(text: str, keys: int) -> None:
+def test_the_number_of_keys_may_have_a_suffix_such_as_k_or_m(text: str, keys: int) -> None:
     add_flags(parser := argparse.ArgumentParser())
     parsed = parser.parse_args(["--dkv-keys", text]).dkv_keys
     assert (parsed, type(parsed)) == (keys, int)
 
 
 @pytest.mark.parametrize(("typed", "is_given"), [("10000", False), ("10k", True), ("500", True)])
-def test_keys_count_as_given_if_the_page_s_field_was_edited(typed: str, is_given: bool) -> None:
+def test_the_number_of_keys_counts_as_given_if_its_web_form_field_was_edited(typed: str, is_given: bool) -> None:
     options = completed(None)
     note_typed_keys(options, typed)
     assert are_keys_given(options) is is_given
 
 
 @pytest.mark.parametrize("text", ["", "k", "1.5M", "1m", "many"])
-def test_other_numbers_of_keys_are_refused(text: str) -> None:
+def test_an_invalid_number_of_keys_is_refused_with_examples(text: str) -> None:
     with pytest.raises(ValueError, match="such as 5000, 100k or 1M"):
         parse_keys(text)
 
 
-def test_a_term_on_each_event_needs_no_list() -> None:
+def test_a_stall_requirement_is_accepted_without_an_event_list() -> None:
     assert [term.text for term in plan("--dkv-require stall<1s").terms] == ["stall<1s"]
 
 
 @pytest.mark.parametrize("host", ["", "*", "::", "192.0.2.7", *LOOPBACK])
-def test_a_page_that_others_can_reach_without_a_login_says_so(host: str) -> None:
+def test_a_web_ui_that_is_reachable_from_other_hosts_without_a_login_gets_a_warning(host: str) -> None:
     is_open = host not in LOOPBACK
     assert exposure(SimpleNamespace(host=host, web_login=False)).endswith("use --web-host 127.0.0.1") is is_open
     assert exposure(SimpleNamespace(host=host, web_login=True)) == exposure(None) == ""

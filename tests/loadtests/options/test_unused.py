@@ -15,7 +15,7 @@ def warnings(text: str) -> list[str]:
 @pytest.mark.parametrize(
     "text", ["dkv-events = kill leader ; start all\r\n", "a\n--dkv-require 'p99<1s' ;failures=0 # b"]
 )
-def test_a_list_that_a_comment_cuts_short_is_refused(text: str) -> None:
+def test_a_configured_list_that_is_cut_short_by_a_comment_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="begins a comment"):
         warnings(text)
 
@@ -29,18 +29,18 @@ def test_a_list_that_a_comment_cuts_short_is_refused(text: str) -> None:
         ("dkv-events = add\ndkv-events = kill leader", 1),
     ],
 )
-def test_other_skipped_text_gets_a_warning_unless_a_flag_replaces_it(text: str, count: int) -> None:
+def test_ignored_configuration_text_causes_a_warning_unless_a_flag_overrides_it(text: str, count: int) -> None:
     assert len(warnings(text)) == count
 
 
-def test_repeated_flags_add_up() -> None:
+def test_repeated_event_and_requirement_flags_accumulate() -> None:
     flags.add_flags(parser := ArgumentParser())
     given = ["--dkv-events=add", "--dkv-events=heal", "--dkv-require=stall<1s", "--dkv-require=slow<1%"]
     plan = flags.plan_of(parser.parse_args(given))
     assert (len(plan.events), len(plan.terms)) == (2, 2)
 
 
-def test_flags_that_ordinary_users_cannot_follow_are_named() -> None:
+def test_flags_that_need_a_kv_user_cause_a_warning_or_an_error_without_one() -> None:
     options = flags.completed(Namespace(dkv_keys=5, dkv_rate="10"))
     record = LoadRecord(Asked(flags=tuple(flags.given(options))))
     assert [each.text for each in differences.at_start(record)] == ["--dkv-keys has no effect: no user is a KvUser"]

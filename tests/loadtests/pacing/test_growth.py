@@ -4,7 +4,7 @@ import pytest
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 
 
-def test_a_generator_adds_few_users_only_while_it_is_busy_and_gets_answers():
+def test_users_are_added_slowly_only_while_the_generator_is_busy_and_gets_answers():
     now_s = awake_s = 0.0
     growth = Growth(lambda: awake_s, now_s)
     for share, gap_ms, expected in ((0.3, 1, 1000), (0.9, 1, 50), (0.9, 9999, 1000), (0.9, 5, 1000), (0.3, 1, 1000)):
@@ -23,7 +23,9 @@ def test_a_generator_adds_few_users_only_while_it_is_busy_and_gets_answers():
     ("handshake_s", "other_share", "is_stalled", "expected_per_s"),
     [(0.002, 0, True, 125), (0.01, 0, True, 25), (0.01, 0, False, 50), (0.01, 0.9, True, 2), (0.01, 0.9, False, 2)],
 )
-def test_dialling_users_are_added_only_with_spare_time(handshake_s, other_share, is_stalled, expected_per_s):
+def test_users_that_open_connections_are_added_only_with_spare_cpu_time(
+    handshake_s, other_share, is_stalled, expected_per_s
+):
     awake_s = 0.0
     growth = DiallingGrowth(lambda: awake_s, 0.0)
     added = 0

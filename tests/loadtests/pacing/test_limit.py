@@ -34,11 +34,11 @@ def searched(capacity: int) -> list[Step]:
 
 
 @pytest.mark.parametrize("capacity", [300, 499, 500, 999, 1_000, 7_777, 26_000, 900_000])
-def test_the_limit_is_found_from_below_within_the_gap(capacity: int) -> None:
+def test_the_found_limit_is_at_most_the_capacity_and_within_the_search_tolerance(capacity: int) -> None:
     assert capacity / limit.GAP <= limit.best(searched(capacity)).rate_per_s <= capacity
 
 
-def test_it_doubles_and_then_halves_the_gap() -> None:
+def test_the_search_doubles_the_rate_until_a_step_fails_and_then_bisects() -> None:
     steps = searched(2_600)
     assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
     assert limit.conclusion(steps) == "limit: 2,500 requests per second held, 2,750 did not"
@@ -47,28 +47,28 @@ def test_it_doubles_and_then_halves_the_gap() -> None:
     )
 
 
-def test_it_ends_at_the_highest_rate_that_can_be_asked_for() -> None:
+def test_the_search_ends_at_the_maximum_rate_that_can_be_requested() -> None:
     assert searched(10**9)[-1].rate_per_s == RATE_PER_S_MAX
 
 
 @pytest.mark.parametrize(
     ("capacity", "text", "code"), [(0, "p99<20ms", 1), (2_600, "rate>2000", 0), (2_600, "rate>3000", 1)]
 )
-def test_the_exit_code_is_of_the_limit(capacity: int, text: str, code: int) -> None:
+def test_the_exit_code_of_a_search_depends_on_the_limit_that_it_found(capacity: int, text: str, code: int) -> None:
     verdict = verdict_of(Plan(500, parse_requirement(text), finds_limit=True), Window(0), steps=searched(capacity))
     assert verdict.exit_code == code
 
 
-def test_a_term_on_the_rate_does_not_fail_the_first_steps() -> None:
+def test_a_rate_requirement_does_not_fail_the_early_low_rate_steps() -> None:
     assert limit.judged(500, second(500, 1_000), parse_requirement("rate>2000")).missed == ()
 
 
-def test_quick_answers_to_a_part_of_the_requests_do_not_hold() -> None:
+def test_a_step_fails_if_only_part_of_its_requests_are_answered_even_if_fast() -> None:
     assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 per second were answered",)
 
 
 @pytest.mark.parametrize(("code", "pause_s"), [("UNANSWERED", 0), ("TIMEOUT", 5)])
-def test_the_next_step_waits_for_requests_that_were_given_up(code: str, pause_s: float) -> None:
+def test_the_next_step_is_delayed_after_requests_that_timed_out(code: str, pause_s: float) -> None:
     afterwards = Window(1)
     afterwards.latencies.failed("kv:set", code)
     assert limit.pause_s([second(500, 2_000), afterwards], 5) == pause_s
@@ -91,7 +91,9 @@ def test_only_a_step_that_nearly_kept_up_is_repeated_and_only_once(peak_per_s: i
         (0.5, 0.4, 0.98, 0.04, "the machine, whose cores were 98% busy"),
     ],
 )
-def test_it_names_what_limited_it(running: float, waiting: float, machine: float, late_s: float, cause: str) -> None:
+def test_the_search_names_the_bottleneck_from_cpu_use_and_generator_lateness(
+    running: float, waiting: float, machine: float, late_s: float, cause: str
+) -> None:
     worker = Window(0)
     worker.cpu_s |= {"idle": 0.1, "busy": running}
     worker.core_wait_s["busy"] = waiting
@@ -112,7 +114,9 @@ def test_it_names_what_limited_it(running: float, waiting: float, machine: float
         pytest.param(1, 20, True, "the load generator", id="late at a quick cluster"),
     ],
 )
-def test_requests_that_wait_for_a_user(usual_ms: int, in_flight: int, can_add: bool, cause: str) -> None:
+def test_the_search_names_the_bottleneck_when_requests_wait_for_a_free_user(
+    usual_ms: int, in_flight: int, can_add: bool, cause: str
+) -> None:
     window = second(1_000, 2_000_000)
     for _ in range(in_flight):
         window.latencies.waiting("kv:get", 2)
@@ -126,7 +130,7 @@ def test_requests_that_wait_for_a_user(usual_ms: int, in_flight: int, can_add: b
 
 
 @pytest.mark.parametrize(("running", "cause"), [(0.13, "the users' number"), (0.7, "the machine")])
-def test_a_full_machine_does_not_hide_a_lack_of_users(running: float, cause: str) -> None:
+def test_a_fully_loaded_machine_does_not_hide_too_few_users_as_the_bottleneck(running: float, cause: str) -> None:
     steps = searched(2_600)
     window = steps[-1].window
     window.counts["queued"] = 2_000
@@ -146,7 +150,9 @@ def test_a_full_machine_does_not_hide_a_lack_of_users(running: float, cause: str
         ("/failures.p50<1ms", 0, "the requirement: no rate can meet it"),
     ],
 )
-def test_failures_are_named_only_if_requests_failed(required: str, failed: int, cause: str) -> None:
+def test_failures_are_named_as_the_limiting_cause_only_if_requests_failed(
+    required: str, failed: int, cause: str
+) -> None:
     window = second(1, 1_000)
     window.latencies.succeeded("/failures", 0.002)
     for _ in range(failed):
@@ -166,13 +172,15 @@ def test_failures_are_named_only_if_requests_failed(required: str, failed: int, 
         ("failures<40%", 1_000, True),
     ],
 )
-def test_a_step_allows_a_thousandth_of_the_failures_that_no_term_counts(required: str, failed: int, held: bool) -> None:
+def test_a_step_tolerates_one_failure_in_a_thousand_if_no_requirement_covers_failures(
+    required: str, failed: int, held: bool
+) -> None:
     window = second(2_000, 1_000)
     window.latencies.add({"failures": [("kv:set", "", [("STORE_FULL", failed)])]})
     assert (not limit.judged(2_000 + failed, window, parse_requirement(required)).missed) is held
 
 
-def test_the_steps_are_kept_but_not_printed_again() -> None:
+def test_the_search_steps_are_in_the_saved_results_but_not_printed_twice() -> None:
     verdict = verdict_of(Plan(500, TERMS, finds_limit=True), Window(0), steps=searched(2_600))
     assert limit.HEAD in verdict.figures("", ())
     assert limit.HEAD not in screen.fitted(verdict.ranked_figures("", ()), 99, is_kept=True)
@@ -187,7 +195,7 @@ def test_the_steps_are_kept_but_not_printed_again() -> None:
         pytest.param(151, 0.4, Limiter.UNCLEAR, "the machine", id="overloaded at every rate"),
     ],
 )
-def test_impossible_latency_is_not_blamed_on_a_busy_machine(fastest_ms, answered, cause, limited_by):
+def test_an_unattainable_latency_requirement_is_not_blamed_on_a_busy_machine(fastest_ms, answered, cause, limited_by):
     terms = parse_requirement("p99<100ms,failures=0")
     steps = []
     for rate_per_s in (400, 200, 100, 50, 25):

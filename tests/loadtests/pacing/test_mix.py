@@ -25,25 +25,27 @@ def mixed(**users: int) -> Mix:
 
 
 @pytest.mark.parametrize("users", [{"a": 1, "b": 1}, {"a": 4, "b": 1, "c": 1}, {"a": 1, "b": 99}])
-def test_each_round_has_the_shares_of_the_users(users: dict[str, int]) -> None:
+def test_each_round_of_requests_is_split_in_proportion_to_the_users_of_each_class(users: dict[str, int]) -> None:
     mix = mixed(**users)
     for _ in range(3):
         assert (send(mix, "abc", sum(users.values())), mix.behind()) == (users, None)
 
 
-def test_a_class_that_was_passed_over_is_named_and_catches_up() -> None:
+def test_a_user_class_that_was_skipped_is_reported_as_behind_and_catches_up() -> None:
     mix = mixed(a=1, b=1)
     assert (send(mix, "a", 20), mix.behind()) == ({"a": 20}, "b")
     assert (send(mix, "ab", 40), mix.behind()) == ({"a": 10, "b": 30}, None)
 
 
-def test_a_long_stall_is_made_up_for_only_in_part() -> None:
+def test_a_user_class_catches_up_only_a_bounded_number_of_requests_after_a_long_stall() -> None:
     mix = mixed(a=1, b=1)
     send(mix, "a", 10_000)
     assert send(mix, "ab", 1_000)["b"] == 500 + OWED_MAX
 
 
-def test_the_pacer_gives_requests_by_class_and_not_to_whichever_user_was_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_pacer_assigns_requests_by_class_weight_instead_of_to_the_last_idle_user(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.pacing.pacer import Pacer
 
@@ -74,12 +76,12 @@ def test_the_pacer_gives_requests_by_class_and_not_to_whichever_user_was_last(mo
         ({"fixed": 1}, {"a": 0.75, "b": 0.25, "fixed": 1}),
     ],
 )
-def test_the_weights_hold_however_few_users_run(users: dict[str, int], wanted: dict[str, float]) -> None:
+def test_class_weights_are_kept_even_with_very_few_users(users: dict[str, int], wanted: dict[str, float]) -> None:
     assert by_weight(users, {"a": 3, "b": 1}) == wanted
 
 
 @pytest.mark.parametrize(("chosen", "added"), [("abc", {"b"}), ("a", set())])
-def test_a_single_user_that_keeps_the_rate_is_joined_by_the_other_classes(
+def test_users_of_other_classes_are_added_even_if_one_user_can_keep_the_rate(
     monkeypatch: pytest.MonkeyPatch, chosen: str, added: set[str]
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")

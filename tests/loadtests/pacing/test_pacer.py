@@ -53,7 +53,7 @@ def pass_a_second(load):
     load.now_s += 1
 
 
-def test_only_paced_classes_get_all_their_users(load):
+def test_the_pacer_starts_all_requested_users_only_for_paced_classes(load):
     load.may_start.set()
     for _ in range(2):
         load.pacer.provide({"Paced": 5, "Unpaced": 5})
@@ -62,7 +62,7 @@ def test_only_paced_classes_get_all_their_users(load):
 
 
 @pytest.mark.parametrize("name", ["Paced", "Unpaced"])
-def test_a_user_is_awaited_until_shortly_after_its_on_start(load, name):
+def test_a_user_counts_as_starting_until_shortly_after_its_on_start_returns(load, name):
     load.pacer.provide({name: 5})
     pass_a_second(load)
     assert load.pacer.starting == 1

@@ -18,7 +18,9 @@ from dkv_harness.load.pacing.stages import parse_stages
         ("5s:0,1s:2,1s:6,4s:0,2s:9", "0 2 5 4 0 9", [2, 5]),
     ],
 )
-def test_only_the_first_rise_is_left_out(ramp: str, levels: str, resets: list[int]) -> None:
+def test_statistics_are_reset_only_during_the_first_increase_of_the_user_count(
+    ramp: str, levels: str, resets: list[int]
+) -> None:
     rise, found, users = Rise(parse_stages(ramp) if ramp else ()), [], 0
     for level in levels.split():
         if level == "held":

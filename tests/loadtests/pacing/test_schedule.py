@@ -12,7 +12,7 @@ from dkv_harness.load.pacing.schedule import Schedule
 from tests.loadtests.ledgers import verdict_of
 
 
-def test_a_late_caller_gets_the_times_that_were_intended() -> None:
+def test_a_late_caller_still_gets_the_originally_scheduled_send_times() -> None:
     schedule = Schedule(4, 10)
     assert (schedule.overdue(9.9), schedule.take(9.9)) == (0, None)
     assert schedule.overdue(10.6) == 3
@@ -30,7 +30,9 @@ def test_a_late_caller_gets_the_times_that_were_intended() -> None:
         (0.5, 0.0002, {"unsent": 3}, "3 requests were never sent"),
     ],
 )
-def test_the_master_warns_of_any_worker(cpu_s: float, late_s: float, counts: dict, warning: str | None) -> None:
+def test_the_master_warns_if_any_worker_is_overloaded(
+    cpu_s: float, late_s: float, counts: dict, warning: str | None
+) -> None:
     master, worker = Window(0), Window(0)
     master.ended_s, master.cpu_s["other"], worker.cpu_s["this"] = 1, 0.5, cpu_s
     worker.sent(late_s)
@@ -40,7 +42,7 @@ def test_the_master_warns_of_any_worker(cpu_s: float, late_s: float, counts: dic
     assert [warning in line for line in warnings] == ([True] if warning else [])
 
 
-def test_a_change_of_the_rate_keeps_what_is_overdue() -> None:
+def test_a_change_of_the_rate_keeps_the_overdue_requests() -> None:
     schedule = Schedule(4, 10)
     assert (schedule.take(10), schedule.suspend(10.6), schedule.overdue(99)) == (10, 10.5, 2)
     schedule.resume(2, 11)
@@ -53,7 +55,9 @@ def test_a_change_of_the_rate_keeps_what_is_overdue() -> None:
     ("late_ms", "took_ms", "warns"),
     [((0.1, 10), (7, 44), False), ((0.1, 10), (2, 12), True), ((3, 4), (4, 90), True), ((0.3, 0.9), (0.4, 1), False)],
 )
-def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms: tuple, warns: bool) -> None:
+def test_a_late_load_generator_causes_a_warning_only_if_it_affects_a_latency_result(
+    late_ms: tuple, took_ms: tuple, warns: bool
+) -> None:
     window = Window(0)
     for is_tail in [False] * 90 + [True] * 10:
         window.sent(late_ms[is_tail] / 1e3)
@@ -65,7 +69,7 @@ def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms
     ("due", "sent", "queued", "code"),
     [(2_000, 2_000, 0, 0), (2_000, 1_900, 0, 0), (2_000, 500, 1_500, 0), (2_000, 1_899, 0, 1), (0, 0, 0, 1)],
 )
-def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int, code: int) -> None:
+def test_a_run_that_sent_too_few_of_its_scheduled_requests_fails(due: int, sent: int, queued: int, code: int) -> None:
     window = Window(0)
     window.ended_s, window.due, window.late_micros[1], window.counts["queued"] = 20, due, sent, queued
     verdict = verdict_of(Plan(100), window)
@@ -73,7 +77,7 @@ def test_a_run_that_did_not_make_its_load_fails(due: int, sent: int, queued: int
     assert verdict.conclusion()[0].startswith(f"load MISSED: only {sent:,} of the 2,000 ") is bool(code)
 
 
-def test_the_table_tells_a_workers_reads_that_found_nothing() -> None:
+def test_the_results_report_how_many_reads_of_a_worker_found_no_value() -> None:
     master, worker = Window(0), Window(0)
     worker.latencies.add({"counts": [("kv:get", "", [(100, 8)])], "failures": []})
     worker.empty["get"] = 2

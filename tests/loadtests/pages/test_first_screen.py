@@ -53,12 +53,14 @@ def height(image: str) -> int:
         (Condition.of("n7", JOINS), "cluster", "n7 joins", GREY),
     ],
 )
-def test_lane_of_a_condition(condition: Condition, lane: str, label: str, colour: str) -> None:
+def test_each_condition_is_drawn_in_the_expected_lane_with_its_label_and_colour(
+    condition: Condition, lane: str, label: str, colour: str
+) -> None:
     found = lanes.of_timeline(timeline_of(["n1", "a:1"], condition))
     assert [(each.name, bar.label, bar.colour) for each in found for bar in each.bars] == [(lane, label, colour)]
 
 
-def test_nodes_that_left_share_a_lane_first_and_then_those_without_a_condition() -> None:
+def test_with_too_many_nodes_departed_and_then_uneventful_nodes_share_one_lane() -> None:
     names = [f"n{number}" for number in range(1, 13)]
     timeline = Timeline()
     timeline.note_poll(100, [Condition.of("n12", LEADS), Condition.of("n1", "killed")], 1)
@@ -71,7 +73,7 @@ def test_nodes_that_left_share_a_lane_first_and_then_those_without_a_condition()
     assert [lane.name for lane in lanes.of_timeline(timeline, nodes_max=12)] == names
 
 
-def test_a_membership_ends_only_when_a_poll_lists_other_nodes() -> None:
+def test_a_membership_period_ends_only_when_a_non_empty_poll_omits_the_node() -> None:
     timeline = Timeline()
     for at_s, nodes in enumerate(["ab", "", "ab", "a", "ab"]):
         timeline.note_cluster(at_s, nodes, None)
@@ -106,12 +108,12 @@ def test_a_label_lies_in_the_visible_part_of_its_bar(periods, expected) -> None:
         ((110, 150, 110.1, 110.2, 110.3), ["4 events", "2"]),
     ],
 )
-def test_close_events_share_a_mark(times_s: tuple[float, ...], labels: list[str]) -> None:
+def test_events_that_are_close_in_time_share_one_chart_mark(times_s: tuple[float, ...], labels: list[str]) -> None:
     assert [mark.label for mark in marks.placed(AXIS, marks.events_of(rows_at(*times_s)))] == labels
 
 
 @pytest.mark.parametrize("count", [30, 100, 2_000])
-def test_marks_have_each_event_once_and_do_not_overlap(count: int) -> None:
+def test_chart_marks_cover_each_event_once_and_do_not_overlap(count: int) -> None:
     placed = marks.placed(AXIS, marks.events_of(rows_at(*(100 + 100 * n / count for n in range(count)))))
     assert [event.number for mark in placed for event in mark.events] == list(range(1, count + 1))
     edges = [0, *(edge for mark in placed for edge in (mark.left, mark.right)), WIDTH]
@@ -119,7 +121,7 @@ def test_marks_have_each_event_once_and_do_not_overlap(count: int) -> None:
     assert len(placed) > 5, "merging must not spread over the whole row"
 
 
-def test_the_chart_does_not_grow_with_events_or_beyond_nine_nodes() -> None:
+def test_the_chart_height_does_not_grow_with_events_or_beyond_nine_nodes() -> None:
     def drawn(nodes: int, events: int) -> str:
         timeline = timeline_of([f"n{number}" for number in range(nodes)], Condition("no leader"))
         timeline.spans += [Span(Condition(f"cut {n}"), 101 + n, 102 + n) for n in range(events)]
@@ -140,11 +142,11 @@ def test_the_latency_axis_has_seconds_for_long_waits() -> None:
     ("health", "colour"),
     [(Health.HEALTHY, GREEN), (Health.DEGRADED, page.AMBER), (Health.NO_QUORUM, RED), (Health.DOWN, RED), (None, GREY)],
 )
-def test_colour_of_the_headline(health: Health | None, colour: str) -> None:
+def test_the_colour_of_the_headline_follows_the_cluster_health(health: Health | None, colour: str) -> None:
     assert f'"--tone:{colour}"' in page.headline(Headline("WORD · facts", health))
 
 
-def test_names_and_commands_stay_text() -> None:
+def test_markup_in_node_names_and_commands_is_escaped() -> None:
     odd = '"><i>'
     timeline = timeline_of([odd], Condition.of(odd, odd), Condition(odd))
     markup = page.headline(Headline(f"{odd} · {odd}")) + page.section(
@@ -154,7 +156,7 @@ def test_names_and_commands_stay_text() -> None:
     assert odd in [each.text for each in ElementTree.fromstring(chart.svg(timeline)).findall(".//{*}text")]
 
 
-def test_usage_and_notes_are_behind_a_click_but_remarks_are_not() -> None:
+def test_usage_charts_and_explanations_are_collapsed_but_skipped_events_are_visible() -> None:
     rows = [*rows_at(110), Cost(EventWindow("add", left_out="no such command"))]
     markup = page.section(timeline_of(["n1"]), rows)
     visible = re.sub("<details.*?</details>", "", markup)
@@ -164,7 +166,7 @@ def test_usage_and_notes_are_behind_a_click_but_remarks_are_not() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(program() is None, reason="no Chromium is installed")
-def test_what_was_opened_stays_open_after_a_refresh(tmp_path: Path) -> None:
+def test_an_expanded_section_stays_expanded_after_a_refresh(tmp_path: Path) -> None:
     section = json.dumps(page.section(timeline_of(["n1"]), rows_at(110)))
     server = f"let replies = 0; fetch = async () => new Response({section} + `<p id=reply${{++replies}}></p>`);"
     path = tmp_path / "page.html"

@@ -66,7 +66,7 @@ def compared(a, b):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_all_views_give_the_same_numbers(tmp_path, seed):
+def test_terminal_report_curve_and_compare_give_the_same_numbers(tmp_path, seed):
     rng = Random(seed)
     routes = {route: (rng.randint(1, 9), 10 ** rng.uniform(-3.5, 0)) for route in SHOP}
     verdict, run, requests = keep(tmp_path, seed, routes, failing=rng.choice([0, 0.005, 0.3]))
@@ -90,7 +90,7 @@ def test_all_views_give_the_same_numbers(tmp_path, seed):
     assert rows.get(("all", "% failed"), 0) == pytest.approx(100 * failed / len(requests))
 
 
-def test_every_warning_reaches_every_view(tmp_path):
+def test_every_warning_appears_in_terminal_report_curve_and_comparison(tmp_path):
     verdict, run, _ = keep(tmp_path, 0, late_s=0.05, unapplied=["--dkv-zipf has no effect"])
     top = (tmp_path / results.PAGE).read_text().partition("<table")[0]
     curve = curve_of(run)
@@ -121,7 +121,7 @@ def test_a_kept_run_with_a_broken_guarantee_is_a_regression(tmp_path, happened, 
     assert compared(keep(tmp_path / "a", 0)[1], keep(tmp_path / "b", 0, **happened)[1]).exit_code == code
 
 
-def test_only_affected_results_are_marked(tmp_path):
+def test_only_the_results_affected_by_a_warning_are_marked(tmp_path):
     _, late, _ = keep(tmp_path / "late", 0, late_s=0.05)
     _, sound, _ = keep(tmp_path / "sound", 0)
     assert [cell.endswith("*") for cell in report_rows(tmp_path / "late")["all"]] == [False] * 2 + [True] * 5
@@ -140,7 +140,7 @@ def test_only_affected_results_are_marked(tmp_path):
         (0.2, lambda at_s: 5, "too few requests", 0),
     ],
 )
-def test_compare_judges_each_name(tmp_path, weight, slowdown, verdict, code):
+def test_compare_gives_a_verdict_for_each_request_name(tmp_path, weight, slowdown, verdict, code):
     routes = SHOP | {("PUT", "buy"): (weight, 0.1)}
     _, before, _ = keep(tmp_path / "a", 1, routes)
     _, after, _ = keep(tmp_path / "b", 1, routes, slowdown=lambda name, at_s: slowdown(at_s) if name == "buy" else 1)
@@ -149,7 +149,7 @@ def test_compare_judges_each_name(tmp_path, weight, slowdown, verdict, code):
     assert found.exit_code == code
 
 
-def test_other_settings_are_shown_and_not_judged(tmp_path):
+def test_runs_with_different_settings_are_compared_without_a_verdict(tmp_path):
     _, plain, _ = keep(tmp_path / "a", 1)
     _, secured, _ = keep(tmp_path / "b", 1, slowdown=lambda *_: 3)
     plain.manifest["cluster"] = {"tls": "no"}
@@ -160,7 +160,7 @@ def test_other_settings_are_shown_and_not_judged(tmp_path):
     assert found.rows[1].b / found.rows[1].a == pytest.approx(3, rel=0.01)
 
 
-def test_run_without_a_record_is_compared_by_its_samples(tmp_path):
+def test_a_run_without_a_result_file_is_compared_by_its_samples(tmp_path):
     keep(tmp_path / "old", 1)
     (tmp_path / "old" / recording.RESULT).unlink()
     found = compared(recording.read(tmp_path / "old"), keep(tmp_path / "new", 1, slowdown=lambda *_: 3)[1])
@@ -176,7 +176,7 @@ def kept_curve(path, slowdowns):
     return path
 
 
-def test_two_curves_are_compared_value_by_value(tmp_path):
+def test_two_measure_outputs_are_compared_variant_by_variant(tmp_path):
     before = kept_curve(tmp_path / "a", {"nodes-3": 1, "nodes-5": 1})
     after = kept_curve(tmp_path / "b", {"nodes-3": 1, "nodes-5": 3, "nodes-7": 9})
     found = curves.compare(before, after, Random(0))
@@ -186,7 +186,7 @@ def test_two_curves_are_compared_value_by_value(tmp_path):
         curves.compare(before, after / "nodes-3/round-1", Random(0))
 
 
-def test_curve_with_a_lost_run_does_not_pass(tmp_path):
+def test_comparing_curves_does_not_pass_if_a_round_has_no_results(tmp_path):
     whole, broken = (kept_curve(tmp_path / name, {"nodes-3": 1}) for name in "ab")
     assert curves.compare(whole, broken, Random(0)).exit_code == 0
     (broken / "nodes-3/round-3").mkdir()
@@ -194,12 +194,12 @@ def test_curve_with_a_lost_run_does_not_pass(tmp_path):
     assert curves.compare(broken, whole, Random(0)).exit_code == 2
 
 
-def test_curve_that_never_reached_a_value_does_not_pass(tmp_path):
+def test_comparing_curves_does_not_pass_if_a_variant_was_never_run(tmp_path):
     curve = kept_curve(tmp_path, {"nodes-3": 1})
     (curve / "curve.csv").write_text("nodes\n3\n5\n")
     assert curves.compare(curve, curve, Random(0)).exit_code == 2
 
 
-def test_name_that_is_not_unicode_is_kept(tmp_path):
+def test_a_request_name_that_is_not_valid_unicode_is_saved_escaped(tmp_path):
     _, run, _ = keep(tmp_path, 0, {("GET", "bad\udcff"): (1, 0.1)})
     assert list(run.results[0].names) == ["bad\\udcff"]

@@ -29,14 +29,16 @@ from tests.loadtests.pages.outcomes import outcome
 @pytest.mark.parametrize(
     ("began_s", "ended_s", "lengths"), [(0.5, 1.9, []), (0.5, 4.1, [1, 1, 1]), (0, 25, [2, 3] * 5)]
 )
-def test_stretches_have_each_whole_second_once(began_s: float, ended_s: float, lengths: list[int]) -> None:
+def test_a_run_is_split_into_intervals_that_cover_each_whole_second_once(
+    began_s: float, ended_s: float, lengths: list[int]
+) -> None:
     made = results.stretches(began_s, ended_s)
     assert [len(each) for each in made] == lengths
     assert [at_s for each in made for at_s in each] == [at_s for at_s in range(30) if began_s <= at_s <= ended_s - 1]
 
 
 @pytest.mark.slow
-def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path) -> None:
+def test_compare_reads_two_saved_load_tests_and_the_page_escapes_their_names(tmp_path: Path) -> None:
     results.write(tmp_path / "a", outcome(2, Reason(Cause.CRASH, "n1", "<script> MISSED")))
     results.write(tmp_path / "b", outcome(4, dkv_zipf=0.5))
     a, b = recording.read(tmp_path / "a"), recording.read(tmp_path / "b")
@@ -79,7 +81,7 @@ def test_a_run_is_never_overwritten(tmp_path: Path) -> None:
             results.reserve(taken)
 
 
-def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
+def test_different_workloads_skews_and_ramps_give_different_load_definitions() -> None:
     def definition(*rates: str, **options: object) -> str:
         return str(results.definition_of(flags.completed(Namespace(**options)), flags.Plan(), rates))
 
@@ -88,7 +90,7 @@ def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
     assert len({"{}", *others}) == 4
 
 
-def test_the_set_up_names_the_conditions_and_the_requests() -> None:
+def test_the_set_up_section_lists_the_conditions_request_mix_value_size_and_keys() -> None:
     made = outcome(2, dkv_value_size="5000", dkv_keys=70)
     made.manifest["conditions"] = "production, flush 2 ms"
     set_up = results.page(made, {}).partition("Set-up")[2]
@@ -96,7 +98,7 @@ def test_the_set_up_names_the_conditions_and_the_requests() -> None:
         assert f"<dd>{fact}</dd>" in set_up
 
 
-def test_only_failures_are_marked_as_failed() -> None:
+def test_only_table_cells_with_failures_are_marked_as_failed() -> None:
     requests = [Request(101, 0.01, True, ""), Request(105, 0.01, True, "BUSY")]
     rows = costs(requests, [EventWindow("quiet", 100, 100, 104), EventWindow("kill", 104, 104, 108)])
     assert re.findall(r'<td class="failed">(.*?)<', section(outcome(2).timeline, rows)) == ["1 BUSY"]

@@ -24,7 +24,7 @@ writing.get(timeout=60)
 """
 
 
-def test_the_writer_ends_without_a_traceback(tmp_path):
+def test_the_csv_writer_ends_without_a_traceback_after_its_files_are_closed(tmp_path):
     command = [sys.executable, "-c", PROGRAM, str(tmp_path / "run")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr

@@ -24,7 +24,9 @@ def parts(monkeypatch: pytest.MonkeyPatch):
     ],
 )
 @pytest.mark.slow
-def test_a_missing_part_ends_the_import_and_names_the_versions(parts, monkeypatch, removed: str, named: str) -> None:
+def test_a_missing_locust_internal_ends_the_program_and_names_the_supported_versions(
+    parts, monkeypatch, removed: str, named: str
+) -> None:
     from dkv_harness.load.run import install
 
     assert [*parts.missing()] == []
@@ -33,11 +35,11 @@ def test_a_missing_part_ends_the_import_and_names_the_versions(parts, monkeypatc
         install.__wrapped__()
 
 
-def test_the_lowest_version_is_that_of_the_package(parts) -> None:
+def test_the_minimum_locust_version_matches_pyproject_toml(parts) -> None:
     assert f'"locust>={parts.LOWEST},' in (Path(__file__).parents[3] / "pyproject.toml").read_text()
 
 
-def test_only_the_patches_use_private_parts() -> None:
+def test_only_the_patches_package_uses_private_attributes_of_locust() -> None:
     private = re.compile(r"(?<!self)(?<!super\(\))\._(?!_|replace|make)\w+|unhandled_greenlet_exception")
     folders = {
         path.parent.name

@@ -5,7 +5,7 @@ import pytest
 
 
 @pytest.mark.slow
-def test_a_shape_neither_ticks_nor_counts_while_its_test_is_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_load_shape_is_paused_and_its_clock_reset_while_its_test_is_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.patches import runners
     from locust import LoadTestShape, User
@@ -50,7 +50,9 @@ def test_a_shape_neither_ticks_nor_counts_while_its_test_is_prepared(monkeypatch
     ],
 )
 @pytest.mark.slow
-def test_a_stop_by_the_locustfile_is_told_from_others(monkeypatch, module: str, code: str, is_locustfile: bool) -> None:
+def test_a_stop_by_the_locustfile_is_distinguished_from_other_stops(
+    monkeypatch, module: str, code: str, is_locustfile: bool
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.patches import runners
     from locust.env import Environment

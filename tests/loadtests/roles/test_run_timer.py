@@ -15,7 +15,7 @@ def clock(monkeypatch):
 
 
 @pytest.mark.parametrize(("is_of_page", "ends_s"), [(True, 34), (False, 31)])
-def test_only_the_pages_timer_leaves_out_the_preparation(clock, is_of_page, ends_s):
+def test_the_run_time_excludes_the_preparation_only_for_a_test_from_the_web_ui(clock, is_of_page, ends_s):
     timer = run_timer.RunTimer(SimpleNamespace(run_time=4))
     timer.is_of_page = is_of_page
     clock.now_s = 1  # The locustfile's listeners count, as they do without the page.

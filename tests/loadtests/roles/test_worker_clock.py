@@ -9,7 +9,7 @@ from dkv_harness.load.roles.worker_clock import RoundTrip, corrected_origin_s, f
     [(50.25, 1_000), (50, 1_000), (7, 1_043), (49.5, 1_000.5), (900, 150)],
     ids=["same machine", "no delay", "booted later", "booted just later", "booted earlier"],
 )
-def test_the_first_time_sets_the_origin(received_s, origin_s):
+def test_the_first_time_message_from_the_master_sets_the_workers_clock_origin(received_s, origin_s):
     assert first_origin_s(1_000, 1_050, received_s) == origin_s
 
 
@@ -24,5 +24,5 @@ def test_the_first_time_sets_the_origin(received_s, origin_s):
     ],
     ids=["behind", "ahead", "delayed trips", "within the trip", "no answer"],
 )
-def test_the_shortest_round_trip_corrects_the_origin(origin_s, trips, corrected_s):
+def test_the_workers_clock_origin_is_corrected_by_the_shortest_round_trip(origin_s, trips, corrected_s):
     assert corrected_origin_s(origin_s, map(RoundTrip._make, trips)) == corrected_s

@@ -12,7 +12,7 @@ import pytest
 from tests.loadtests.ledgers import verdict_of
 
 
-def test_only_workers_that_can_send_have_a_share(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_rate_is_divided_only_among_workers_that_can_send(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.roles import workers
 
@@ -41,7 +41,7 @@ def test_only_workers_that_can_send_have_a_share(monkeypatch: pytest.MonkeyPatch
     assert ordered(12, a="first", b="second") == {"b": 50}, "a worker that began anew has forgotten its share"
 
 
-def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_users_are_redistributed_when_a_worker_disappears_and_when_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.roles import workers
 
@@ -60,7 +60,7 @@ def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeyp
     assert dealt == [1, 2]
 
 
-def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_users_of_an_unresponsive_worker_are_counted_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.counters.window import Window
     from dkv_harness.load.options.flags import Plan
@@ -87,7 +87,7 @@ def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPa
     [("quits", True, 9, ""), ("running", True, 32, "a"), ("missing", True, 32, "a"), ("missing", False, 9, "")],
     ids=["is slow", "hangs", "is silent in on_stop", "was dead before"],
 )
-def test_a_master_hears_a_workers_ending_or_knows_that_it_has_not(
+def test_the_master_waits_for_a_workers_final_report_or_lists_it_as_unfinished(
     monkeypatch: pytest.MonkeyPatch, fate: str, is_ending: bool, waited_s: int, unfinished: str
 ) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
@@ -111,7 +111,9 @@ def test_a_master_hears_a_workers_ending_or_knows_that_it_has_not(
     assert (clock.now_s, master.unfinished()) == (waited_s, set(unfinished))
 
 
-def test_a_master_that_quits_upon_a_message_still_hears_its_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_master_that_quits_in_a_message_handler_still_receives_its_workers_reports(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.roles import workers
     from gevent.pool import Group
@@ -165,7 +167,9 @@ def test_a_master_acknowledges_numbered_reports_and_releases_its_workers_when_it
         ("SIGTERM", {}, 1),
     ],
 )
-def test_a_workers_exit_waits_only_for_an_ack_that_can_come(monkeypatch, case, acks_by_second, waited_s) -> None:
+def test_an_exiting_worker_waits_for_an_acknowledgement_only_if_one_can_still_arrive(
+    monkeypatch, case, acks_by_second, waited_s
+) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.roles import workers
 

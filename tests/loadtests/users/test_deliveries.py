@@ -13,22 +13,22 @@ def owed() -> Deliveries:
     return deliveries
 
 
-def test_the_delay_counts_from_the_write_and_a_second_event_fails(owed: Deliveries) -> None:
+def test_event_delay_is_measured_from_the_write_and_a_duplicate_event_is_a_failure(owed: Deliveries) -> None:
     assert owed.heard(1, 10, 2.5) == [(1.5, None)]
     assert owed.heard(1, 10, 2.6) == [(0, REPEATED)]
 
 
-def test_an_event_that_is_passed_over_is_missed_once(owed: Deliveries) -> None:
+def test_a_skipped_event_is_reported_as_missed_only_once(owed: Deliveries) -> None:
     assert owed.heard(2, 11, 3.0) == [(2, MISSED), (1, None)]
     assert owed.overdue(99.0, 5.0) == []
 
 
-def test_a_write_of_unknown_outcome_may_show_late(owed: Deliveries) -> None:
+def test_the_event_of_a_write_with_an_unknown_outcome_may_arrive_late(owed: Deliveries) -> None:
     owed.failed(1)
     assert owed.heard(2, 10, 3.0) == [(1, None)]
     assert owed.heard(1, 11, 4.0) == []
 
 
-def test_a_silent_watch_fails_each_write_once(owed: Deliveries) -> None:
+def test_an_overdue_watch_event_is_reported_as_late_only_once(owed: Deliveries) -> None:
     assert owed.overdue(6.5, 5.0) == [(5.5, LATE)]
     assert owed.heard(1, 10, 6.6) == []

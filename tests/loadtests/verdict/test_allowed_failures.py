@@ -33,14 +33,14 @@ def verdict_with_failure(at_s, required, happened, code_on_error=1):
         ("events.failures<5", RESTART, 1, "events.failures<5 held"),
     ],
 )
-def test_the_reason_is_printed_and_kept(required, happened, code_on_error, why):
+def test_the_reason_why_failures_were_allowed_is_printed_and_saved(required, happened, code_on_error, why):
     verdict = verdict_with_failure(5.5, required, happened, code_on_error)
     assert verdict.held
     assert verdict.result.allowed_failures.startswith(f"1 request failed, which is allowed: {why}")
     assert verdict.result.allowed_failures in verdict.conclusion()
 
 
-def test_a_test_that_fails_or_has_no_failures_says_nothing():
+def test_allowed_failures_are_not_mentioned_if_the_test_fails_or_had_none():
     failed = verdict_with_failure(5.5, "failures<1%", replace(RESTART, own_exit_code=3))
     flawless = verdict_with_failure(None, "failures<1%", RESTART)
     assert (failed.held, flawless.held) == (False, True)

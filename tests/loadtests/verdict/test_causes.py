@@ -86,11 +86,11 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6, at=None):
         pytest.param(18, {"fsync_ms": 8, "loop_lag_ms": 7}, {}, "unclear", id="unseen throttling inflates the fsync"),
     ],
 )
-def test_cause(write_ms, nodes, machine, cause):
+def test_the_diagnosis_names_the_cause_that_the_node_and_machine_metrics_indicate(write_ms, nodes, machine, cause):
     assert diagnosis(write_ms, nodes, machine).cause == cause
 
 
-def test_sentence_has_the_measurements():
+def test_the_diagnosis_message_includes_the_measured_values():
     sentence = diagnosis(9.7, {"fsync_ms": 6}, {}).sentence
     assert (
         sentence
@@ -107,26 +107,26 @@ def test_sentence_has_the_measurements():
         pytest.param(18, {"fsync_ms": 11}, "node-cpu", id="it is like the others"),
     ],
 )
-def test_full_machine_with_slow_writes_at_one_node(write_ms, last, cause):
+def test_the_diagnosis_on_a_fully_loaded_machine_names_the_node_with_slow_writes(write_ms, last, cause):
     found = diagnosis(write_ms, STARVED, {"machine_busy": 0.97}, last=last | {"commit_ms": 30}, at="n3")
     assert (found.cause, found.node) == (cause, "n3")
 
 
-def test_slow_disk_outside_the_majority_is_no_cause():
+def test_a_slow_disk_outside_the_majority_is_not_diagnosed_as_the_cause():
     assert diagnosis(9, {}, {}, last={"fsync_ms": 8}).cause == "unclear"
 
 
 @pytest.mark.parametrize("inflated", ["round_trip_ms", "fsync_ms"])
-def test_pause_of_a_former_leader_is_no_slow_network_or_disk(inflated):
+def test_a_pause_of_a_former_leader_is_not_diagnosed_as_a_slow_network_or_disk(inflated):
     assert diagnosis(4.9, {}, {}, last={"commit_ms": 9, inflated: 4.6}).cause == "unclear"
 
 
-def test_distance_is_still_the_cause_after_a_failover():
+def test_network_latency_is_still_diagnosed_as_the_cause_after_a_failover():
     assert diagnosis(12.4, {"round_trip_ms": 11.1}, {}, last={"commit_ms": 12, "round_trip_ms": 90}).cause == "network"
 
 
 @pytest.mark.parametrize(("read_ms", "cause"), [(11.5, "network"), (0.4, "unclear")])
-def test_reads_wait_for_no_disk(read_ms, cause):
+def test_the_disk_is_not_diagnosed_as_the_cause_of_slow_reads(read_ms, cause):
     assert diagnosis(None, {"round_trip_ms": 11, "fsync_ms": 11.2}, {}, read_ms=read_ms).cause == cause
 
 
@@ -142,7 +142,7 @@ def remote_test(other_programs):
     return judge(ledger, Happened(has_cluster=True), Plan())
 
 
-def test_other_programs_warn_and_change_no_exit_code():
+def test_cpu_use_by_other_programs_causes_a_warning_but_does_not_change_the_exit_code():
     verdict = remote_test(0.8)
     (warning,) = verdict.warnings
     assert warning.startswith("other programs took 80% of the machine's CPU, and the test waited for a core 40%")
@@ -150,13 +150,13 @@ def test_other_programs_warn_and_change_no_exit_code():
     assert not remote_test(0.1).warnings
 
 
-def test_terminal_says_what_was_not_seen():
+def test_the_terminal_output_names_the_resources_that_could_not_be_measured():
     cause, unseen = (line.text for line in profile_text.terminal_lines(remote_test(0).result))
     assert cause.startswith("cause: unclear")
     assert unseen.startswith("not seen: the disk and network of db1:1")
     assert "on the nodes' hosts" in unseen
 
 
-def test_mean_above_the_latency_is_not_called_a_part_of_it():
+def test_a_mean_fsync_time_above_the_latency_is_not_described_as_a_part_of_it():
     sentence = diagnosis(55, {"fsync_ms": 67.5}, {}).sentence
     assert sentence.endswith("mean fsync 67.5 ms, time-weighted median latency 55.0 ms")

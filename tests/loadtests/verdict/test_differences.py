@@ -60,7 +60,7 @@ def record_of(asked, observed):
         ({"nodes": 5}, {}, "the cluster has 3 nodes, not 5"),
     ],
 )
-def test_a_difference_is_one_warning(asked, observed, text):
+def test_each_difference_between_requested_and_observed_load_gives_one_warning(asked, observed, text):
     (difference,) = compare(record_of(asked, observed))
     assert text in difference.text
     assert not difference.fails
@@ -85,7 +85,7 @@ def test_a_difference_is_one_warning(asked, observed, text):
         ({"own_wait_time": ("Mine",), "rate_per_s": 9}, {"paced_classes": ("Other",)}),
     ],
 )
-def test_no_difference_gives_no_warning(asked, observed):
+def test_a_load_that_matches_the_request_gives_no_warning(asked, observed):
     assert compare(record_of(asked, observed)) == []
 
 
@@ -146,13 +146,13 @@ def parser_of_all_flags():
     return parser
 
 
-def test_each_flag_is_compared_or_cannot_differ():
+def test_each_flag_is_listed_as_compared_with_the_observed_load_or_as_unable_to_differ():
     names = {name for action in parser_of_all_flags()._actions for name in action.option_strings}
     assert sorted([*COMPARED, *CANNOT_DIFFER]) == sorted(names - {"-h", "--help"})
 
 
 @pytest.mark.parametrize("flag", COMPARED)
-def test_a_compared_flag_changes_the_warnings(flag, monkeypatch):
+def test_a_flag_that_differs_from_the_observed_load_adds_one_warning(flag, monkeypatch):
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.pacing import choices
     from dkv_harness.load.roles.observing import asked_of
@@ -169,7 +169,7 @@ def test_a_compared_flag_changes_the_warnings(flag, monkeypatch):
     assert len(warnings(flag, value) - warnings()) == 1
 
 
-def test_every_view_has_both_values(tmp_path, monkeypatch):
+def test_every_view_shows_both_the_requested_and_the_observed_load(tmp_path, monkeypatch):
     monkeypatch.setattr(plots, "svg", lambda chart: "<svg></svg>")
     observed = UNFILLED | {"keys": 9, "was_spawning": True, "ending": Ending.EVENTS, "measured_s": 12}
     load = record_of({"users": 500, "run_time_s": 60, "keys": 1_000}, observed)

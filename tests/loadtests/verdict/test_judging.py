@@ -70,7 +70,9 @@ def verdict(application: Application, required: str = "", events: str = "none", 
 @pytest.mark.parametrize("until_s", [8, math.inf], ids=["briefly", "for good"])
 @pytest.mark.parametrize("how", ["hangs", "fails", "slows"])
 @pytest.mark.slow
-def test_each_misbehaviour_with_each_kind_of_test(how: str, until_s: float, events: str) -> None:
+def test_each_application_fault_gives_the_expected_verdict_for_each_kind_of_requirement(
+    how: str, until_s: float, events: str
+) -> None:
     without_terms = {
         ("hangs", math.inf): ({Cause.FAILURES}, {Cause.NO_RECOVERY}),
         ("fails", math.inf): ({Cause.FAILURES}, {Cause.NO_RECOVERY}),
@@ -82,7 +84,7 @@ def test_each_misbehaviour_with_each_kind_of_test(how: str, until_s: float, even
         assert {terms: verdict(application, terms, events, by_workers=by_workers).causes for terms in wanted} == wanted
 
 
-def test_an_open_request_counts_with_its_age_and_is_no_success() -> None:
+def test_an_unanswered_request_counts_as_a_failure_with_its_age_as_its_latency() -> None:
     found = verdict(misbehaving("hangs"), "write-stall<1s,buy.max<1s,events.p99<1s,read-stall<1s", "listed")
     assert found.window.latencies.failures == {("buy", "UNANSWERED"): 1}
     assert [found.findings[at].value for at in (0, 1, 3)] == pytest.approx([6.94, 6.94, 0.01], abs=0.01)
@@ -91,25 +93,25 @@ def test_an_open_request_counts_with_its_age_and_is_no_success() -> None:
 
 @pytest.mark.parametrize("events", EVENTS)
 @pytest.mark.parametrize("took_s", [0.5, 3.1, 6.5])
-def test_a_request_that_is_merely_under_way_is_no_failure(took_s: float, events: str) -> None:
+def test_a_request_that_is_still_in_flight_at_the_end_is_not_a_failure(took_s: float, events: str) -> None:
     assert verdict(lambda name, _: (took_s, "") if name == "buy" else USUAL, "failures=0", events).reasons == []
 
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
 @pytest.mark.parametrize("events", EVENTS)
-def test_no_event_excuses_what_came_before_it(how: str, events: str) -> None:
+def test_failures_before_the_first_event_are_not_excused_by_it(how: str, events: str) -> None:
     assert Cause.FAILURES in verdict(misbehaving(how, from_s=0), "", events).causes
 
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
 @pytest.mark.parametrize("over_s", [[], [5], [5, 11.9], [END_S]])
-def test_failures_that_last_are_red_whenever_the_events_were_over(how: str, over_s: list[float]) -> None:
+def test_permanent_failures_fail_the_test_regardless_of_when_the_events_ended(how: str, over_s: list[float]) -> None:
     happened = replace(RESTART, events=Disturbances(4.75, over_s))
     assert judge(loaded(misbehaving(how), Plan()), happened, Plan()).causes == {Cause.NO_RECOVERY}
 
 
 @pytest.mark.parametrize(("over_s", "held"), [([2, 9], True), ([2], False)])
-def test_the_time_between_two_events_is_no_gap_between_failures(over_s: list[float], held: bool) -> None:
+def test_the_time_between_two_events_does_not_count_as_a_gap_between_failures(over_s: list[float], held: bool) -> None:
     def application(_: str, at_s: float) -> tuple[float, str]:
         return (0.01, "HTTP_500") if 2 < at_s < 3.5 or 9 < at_s < 10.5 else USUAL
 
@@ -126,7 +128,9 @@ def in_overtime(ledger: Ledger, *, fails_until_s: float) -> Ledger:
 
 
 @pytest.mark.parametrize(("fails_until_s", "causes"), [(17, set()), (math.inf, {Cause.NO_RECOVERY})])
-def test_the_time_after_a_list_shows_an_end_and_counts_in_no_term(fails_until_s: float, causes: set[Cause]) -> None:
+def test_extra_time_after_the_events_can_show_a_recovery_but_counts_in_no_requirement(
+    fails_until_s: float, causes: set[Cause]
+) -> None:
     plan = plan_of("max<1s,rate>1,read-stall<1s", "listed")
     usual = judge(loaded(misbehaving("fails"), plan), RESTART, plan)
     found = judge(in_overtime(loaded(misbehaving("fails"), plan), fails_until_s=fails_until_s), RESTART, plan)
@@ -135,7 +139,9 @@ def test_the_time_after_a_list_shows_an_end_and_counts_in_no_term(fails_until_s:
 
 
 @pytest.mark.parametrize(("still_open", "held"), [([], True), ([Wait(11, 9, "POST", "buy")], False)])
-def test_a_late_answer_after_a_list_excuses_no_other_request(still_open: list[Wait], held: bool) -> None:
+def test_a_late_answer_after_the_events_does_not_excuse_other_unanswered_requests(
+    still_open: list[Wait], held: bool
+) -> None:
     plan = plan_of("", "listed")
     ledger = in_overtime(loaded(misbehaving("hangs"), plan), fails_until_s=0)
     ledger.users["buy"] = Users(still_open)
@@ -164,7 +170,9 @@ def test_a_stream_may_be_silent_for_twice_its_longest_pause(pause: Wait, held: b
     ("streams", "by_locust", "cut_off", "held"), [(0, 0, 0, False), (1, 0, 0, True), (0, 1, 0, True), (0, 1, 1, False)]
 )
 @pytest.mark.parametrize("code_on_error", [0, 1])
-def test_a_test_needs_a_request(streams: int, by_locust: int, cut_off: int, held: bool, code_on_error: int) -> None:
+def test_a_load_test_without_any_request_or_stream_fails(
+    streams: int, by_locust: int, cut_off: int, held: bool, code_on_error: int
+) -> None:
     ledger = Ledger(0)
     ledger.window.counts[STREAMS], ledger.abandoned = streams, [Wait(0, 9, "rpc", "ping", True)] * cut_off
     found = judge(ledger, Happened(requests_by_locust=by_locust), Plan(), code_on_error)
@@ -174,13 +182,13 @@ def test_a_test_needs_a_request(streams: int, by_locust: int, cut_off: int, held
 @pytest.mark.parametrize(
     ("events", "told"), [("by hand", "stall<1s (was 3"), ("none", "stall<1s (nothing to measure, since no event came)")]
 )
-def test_a_term_on_stalls_judges_events_by_hand(events: str, told: str) -> None:
+def test_a_stall_requirement_also_applies_to_manual_events(events: str, told: str) -> None:
     (missed,) = verdict(misbehaving("hangs", until_s=8.5), "stall<1s", events).missed
     assert told in missed
 
 
 @pytest.mark.parametrize(("every_s", "wait_s"), [(0.3, 0.1), (1.6, 0.1), (0.1, 4)])
-def test_failures_last_although_they_are_rare(every_s: float, wait_s: float) -> None:
+def test_rare_but_continuing_failures_count_as_no_recovery(every_s: float, wait_s: float) -> None:
     def application(name: str, at_s: float) -> tuple[float, str]:
         return (0.01, "HTTP_500") if name == "buy" and at_s > 5 and at_s % every_s < 0.11 else USUAL
 
@@ -189,7 +197,7 @@ def test_failures_last_although_they_are_rare(every_s: float, wait_s: float) -> 
 
 @pytest.mark.parametrize("events", EVENTS)
 @pytest.mark.parametrize(("required", "held"), [("buy.failures<70%", True), ("rate.failures<70%", False)])
-def test_a_term_allows_only_the_failures_that_it_names(required: str, held: bool, events: str) -> None:
+def test_a_requirement_allows_only_the_failures_that_it_names(required: str, held: bool, events: str) -> None:
     assert verdict(misbehaving("fails"), required, events).held is held
 
 
@@ -213,7 +221,7 @@ def test_the_successes_of_other_routes_do_not_show_that_a_rare_one_has_recovered
     assert judge(ledger, RESTART, Plan()).held is held
 
 
-def test_a_term_judges_all_requests_that_its_name_fits() -> None:
+def test_a_named_requirement_covers_all_requests_that_match_the_name() -> None:
     ledger, plan = Ledger(0), plan_of("get.failures<2")
     ledger.require(plan.terms)
     for name, code in product(("get", "kv:get"), ("", "TIMEOUT")):
@@ -223,14 +231,14 @@ def test_a_term_judges_all_requests_that_its_name_fits() -> None:
 
 
 @pytest.mark.parametrize(("required", "held"), [("", True), ("failures=0,max<1s,slow=0%", True), ("stall<9s", False)])
-def test_silence_counts_for_stalls_alone(required: str, held: bool) -> None:
+def test_a_period_without_replies_counts_only_for_stall_requirements(required: str, held: bool) -> None:
     ledger = loaded(lambda *_: USUAL, Plan())
     ledger.users["other"] = Users(silent=[Wait(2, 10, "grpc", "ping")])
     assert judge(ledger, RESTART, plan_of(required, "listed")).held is held
 
 
 @pytest.mark.parametrize(("stopped_s", "causes"), [(3, {Cause.USERS_STOPPED}), (6, set())])
-def test_users_that_have_stopped_wait_for_nothing(stopped_s: int, causes: set[Cause]) -> None:
+def test_the_time_after_all_users_have_stopped_is_not_a_stall(stopped_s: int, causes: set[Cause]) -> None:
     ledger = Ledger(0)
     ledger.keeps_requests, ledger.users["only"] = True, Users(stopped_s=stopped_s)
     for tenth in range(stopped_s * 10):
@@ -247,7 +255,7 @@ def test_users_that_have_stopped_wait_for_nothing(stopped_s: int, causes: set[Ca
         ("/cart/0", "PUT /cart/0"),
     ],
 )
-def test_a_term_names_any_request_among_very_many(name: str, spelled: str) -> None:
+def test_a_request_named_in_a_requirement_is_tracked_even_beyond_the_limit_of_names(name: str, spelled: str) -> None:
     ledger, plan = Ledger(0), plan_of(f"{spelled}.p99.9<5ms,{spelled}.failures=0")
     ledger.require(plan.terms)
     for number in range(1_500):
@@ -265,7 +273,7 @@ def test_the_exit_code_follows_from_the_causes(causes: list[Cause], code: int) -
     assert judge(Ledger(0), Happened(troubles=[Reason(cause, "") for cause in causes]), Plan()).exit_code == code
 
 
-def test_events_begin_with_the_first_command_and_elections_prolong_them() -> None:
+def test_a_disturbance_begins_with_the_first_command_and_is_extended_by_an_election() -> None:
     acts = [Act(verb, ("n1",), at_s, at_s + 0.5, verb, at_s, 1) for at_s, verb in ((3, "kill"), (9, "start"))]
     election = [Span(Condition(LEADERLESS), 1, 4)]
     assert disturbed(Seen(election, acts), (), 0, 8) == (2.75, [3.5, 4])
@@ -274,13 +282,13 @@ def test_events_begin_with_the_first_command_and_elections_prolong_them() -> Non
 
 @pytest.mark.parametrize("routes", ["all", "buy"])
 @pytest.mark.parametrize("events", ["listed", "by hand"])
-def test_an_application_that_hangs_for_good_never_recovers(routes: str, events: str) -> None:
+def test_an_application_that_hangs_permanently_has_an_infinite_recovery_time(routes: str, events: str) -> None:
     found = verdict(misbehaving("hangs", routes), "recovery<2s,failures<5%", events)
     assert (found.causes, [row.recovery_ms for row in found.costs]) == ({Cause.TERM}, [None, math.inf])
 
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
-def test_a_recovery_while_the_master_takes_the_faults_back_is_none(how: str) -> None:
+def test_a_success_while_the_master_undoes_the_faults_does_not_count_as_recovery(how: str) -> None:
     plan, worker = plan_of(events="listed"), Ledger(END_S)
     master = loaded(misbehaving(how), plan, by_workers=True)
     master.stop()
@@ -305,7 +313,9 @@ def test_a_pause_within_a_streamed_body_is_a_stall(began_s: float, age_s: float,
 
 
 @pytest.mark.parametrize(("until_s", "causes"), [(8, set()), (math.inf, {Cause.NO_RECOVERY})])
-def test_a_term_on_one_event_allows_no_failures_that_outlast_it(until_s: float, causes: set[Cause]) -> None:
+def test_a_requirement_on_one_event_does_not_allow_failures_that_outlast_the_event(
+    until_s: float, causes: set[Cause]
+) -> None:
     assert verdict(misbehaving("fails", until_s=until_s), "1.failures<100", "listed").causes == causes
 
 
@@ -314,7 +324,7 @@ def test_a_term_on_one_event_allows_no_failures_that_outlast_it(until_s: float, 
 )
 @pytest.mark.parametrize("name", ["pay", "look"], ids=["own name", "name of frequent reads"])
 @pytest.mark.parametrize("others_fail_s", [5, 9])
-def test_a_frequent_route_that_its_users_give_up_has_not_recovered(
+def test_a_frequent_route_that_never_succeeds_again_has_not_recovered(
     others_fail_s: int, name: str, successes: int, is_back: bool, held: bool
 ) -> None:
     ledger, worker = loaded(misbehaving("fails", "all", others_fail_s + 1, others_fail_s), Plan()), Ledger(0)
@@ -326,7 +336,9 @@ def test_a_frequent_route_that_its_users_give_up_has_not_recovered(
 
 
 @pytest.mark.parametrize(("name", "age_s", "held"), [("kv:get", 4, True), ("kv:get", 6, False), ("look", 4, False)])
-def test_only_a_request_of_dkvs_users_gets_its_whole_timeout(name: str, age_s: float, held: bool) -> None:
+def test_only_requests_of_dkv_users_may_stay_open_for_their_whole_timeout_at_the_end(
+    name: str, age_s: float, held: bool
+) -> None:
     ledger = loaded(lambda *_: USUAL, Plan())
     ledger.note(1, 0.01, "GET", name, "")
     ledger.abandoned.append(Wait(END_S - age_s, age_s, "GET", name))
@@ -334,7 +346,7 @@ def test_only_a_request_of_dkvs_users_gets_its_whole_timeout(name: str, age_s: f
 
 
 @pytest.mark.parametrize(("given_up", "ending"), [("not held", "not held"), ("", "try --dkv-rate 10")])
-def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> None:
+def test_a_load_below_the_requested_rate_is_reported_only_once(given_up: str, ending: str) -> None:
     plan = replace(plan_of("stall<1s", "listed"), rate_per_s=500)
     ledger = loaded(lambda *_: USUAL, plan)
     ledger.window.cpu_s["only"] = END_S
@@ -347,12 +359,14 @@ def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> No
 
 
 @pytest.mark.parametrize(("role", "await_s"), [({}, 90), ({"master": True}, 45), ({"worker": True}, 45)])
-def test_last_answers_get_the_whole_timeout_unless_locust_would_end_the_worker(role, await_s) -> None:
+def test_the_final_wait_for_answers_is_the_full_timeout_unless_locust_would_end_the_worker(role, await_s) -> None:
     assert flags.plan_of(flags.completed(Namespace(dkv_timeout=90, **role))).await_s == await_s
 
 
 @pytest.mark.parametrize(("later_s", "busy_share", "is_named"), [(0.3, 1, True), (0.3, 0.5, False), (0.01, 1, False)])
-def test_a_full_machine_is_named_beside_a_missed_recovery_and_excuses_nothing(later_s, busy_share, is_named) -> None:
+def test_a_fully_loaded_machine_adds_a_warning_to_a_missed_recovery_but_does_not_excuse_it(
+    later_s, busy_share, is_named
+) -> None:
     plan = plan_of("recovery<2s", "listed")
     ledger = loaded(lambda _, now_s: USUAL if now_s < 5 else (later_s, ""), plan)
     ledger.window.cpu_s[""] = ledger.window.core_wait_s[""] = END_S / 3

@@ -65,14 +65,14 @@ def test_neither_an_event_nor_a_requirement_nor_a_flag_excuses_a_broken_guarante
     assert f"failed 1 time with {failure[2]}, first in event 1" in verdict.missed[0]
 
 
-def test_a_reset_keeps_a_broken_guarantee():
+def test_a_broken_guarantee_still_fails_the_test_after_a_statistics_reset():
     ledger = ledger_of((0.5, 0, "FLEET", "lock", "TWO_LEADERS"))
     ledger.cut()
     assert Cause.GUARANTEE in judge(ledger, RESTART, plan_of()).causes
 
 
 @pytest.mark.parametrize("failure", [("FLEET", "flag", "EVENT_TIMEOUT"), ("GET", "own", "EVENT_MISSED")])
-def test_an_event_excuses_other_failures(failure):
+def test_an_event_excuses_failures_that_break_no_guarantee(failure):
     assert verdict_of((5.5, 0, *failure)).held
 
 
@@ -108,12 +108,12 @@ def test_the_time_without_a_leader_after_a_loss_is_the_locks_stall():
     assert [finding.value for finding in verdict.findings] == [2, 1]
 
 
-def test_an_expiry_is_no_stall_and_no_part_of_the_overall_latency():
+def test_an_expiry_delay_counts_neither_as_a_stall_nor_in_the_overall_latency():
     verdict = verdict_of((9, 3, "FLEET", "expiry", ""), required="stall<1s,max<1s,expiry.max<1s")
     assert [finding.held for finding in verdict.findings] == [True, True, False]
 
 
-def test_stalls_and_latencies_are_shown_by_name():
+def test_stalls_and_latencies_are_shown_for_each_request_name():
     ledger = ledger_of((7, 1.5, "FLEET", "flag", ""))
     verdict = judge(ledger, RESTART, plan_of("", "listed"))
     assert [line.split() for line in verdict.table(0)[-3::2]] == [
@@ -125,7 +125,7 @@ def test_stalls_and_latencies_are_shown_by_name():
     assert "<title>flag</title>" in chart.svg(ledger.timeline)
 
 
-def test_the_key_value_users_get_no_results_by_name():
+def test_key_value_users_get_no_breakdown_by_request_name():
     ledger = ledger_of(routes=[("POST", "kv:get"), ("POST", "kv:set")])
     verdict = judge(ledger, RESTART, plan_of("", "listed"))
     assert "by name" not in page.section(ledger.timeline, verdict.costs) + "".join(verdict.table(0))
@@ -138,7 +138,7 @@ def test_the_terminal_shows_the_busiest_nodes_memory_except_for_the_key_value_us
     assert ("memory 50 MiB" in profile_text.terminal_lines(result)[-1].text) is is_shown
 
 
-def test_at_most_six_names_are_shown_and_as_text():
+def test_at_most_six_request_names_are_shown_and_their_markup_is_escaped():
     ledger = ledger_of(routes=[("GET", f"<b>{number}") for number in range(9)])
     markup = page.section(ledger.timeline, judge(ledger, RESTART, plan_of("", "listed")).costs)
     assert (markup.count("<title>&lt;b&gt;"), markup.count("<th>&lt;b&gt;"), markup.count("<b>")) == (6, 6, 0)
@@ -153,19 +153,19 @@ def test_at_most_six_names_are_shown_and_as_text():
         ("memory<90MB", "was 94.4MB at n2", False),
     ],
 )
-def test_cpu_and_memory_are_those_of_the_node_that_used_most(required, told, held):
+def test_cpu_and_memory_requirements_apply_to_the_node_with_the_highest_usage(required, told, held):
     verdict = verdict_of(required=required)
     assert ([*map(str, verdict.findings)], verdict.held) == ([f"{required} ({told})"], held)
     window, _ = failures.with_open(ledger_of(), failures.Disturbances(), plan_of())
     assert bool(limit.judged(1, window, parse_requirement(required)).missed) is not held
 
 
-def test_a_requirement_on_nodes_that_were_not_seen_is_missed():
+def test_a_cpu_requirement_is_missed_if_no_node_was_measured():
     assert "no node was seen" in judge(Ledger(0), RESTART, plan_of("cpu<20%")).missed[0]
 
 
 @pytest.mark.parametrize("text", ["cpu<20", "cpu>20%", "memory<200", "memory<2%", "memory<2s", "1.cpu<5%", "a.cpu<5%"])
-def test_a_wrong_requirement_on_usage_is_refused_with_an_example(text):
+def test_an_invalid_cpu_or_memory_requirement_is_refused_with_an_example(text):
     with pytest.raises(ValueError, match=r"cpu<20%|memory<200MiB"):
         parse_requirement(text)
 
@@ -175,7 +175,7 @@ def test_a_requirement_on_the_stall_of_an_expiry_is_refused():
         check_names(parse_requirement("expiry.stall<1s"), ["expiry"])
 
 
-def test_the_rate_is_the_writers_unless_a_key_value_user_runs_too():
+def test_the_rate_flag_sets_the_fleets_change_rate_unless_a_key_value_user_runs_too():
     options = flags.completed(Namespace(dkv_rate="7", dkv_events="kill leader"))
     alone, mixed = (flags.plan_of(options, can_pace=can_pace, has_fleet=True) for can_pace in (False, True))
     assert [(plan.rate_per_s, plan.changes_per_s) for plan in (alone, mixed)] == [(None, 7), (7, None)]
@@ -183,7 +183,7 @@ def test_the_rate_is_the_writers_unless_a_key_value_user_runs_too():
         flags.plan_of(flags.completed(Namespace(dkv_rate="5s:9")), can_pace=False, has_fleet=True)
 
 
-def test_the_texts_of_failures_are_masked_and_limited():
+def test_failure_messages_have_secrets_masked_and_are_limited_in_number_and_length():
     error = RuntimeError("https://ann:hunter2@db\n" + "x" * 999)
 
     def fail(worker):
@@ -208,7 +208,7 @@ def test_a_password_in_a_connection_string_is_in_neither_the_code_nor_the_text_o
 
 
 @pytest.mark.parametrize(("silent_s", "is_warned"), [(0.5, False), (9, True)])
-def test_a_silent_class_is_named_with_the_remedy(silent_s, is_warned):
+def test_a_user_class_that_sends_no_requests_gets_a_warning_that_suggests_is_listener(silent_s, is_warned):
     verdict = verdict_of(change=lambda worker: worker.users.update(w=Users(silent_classes=[("Ear", silent_s)])))
     assert any("Ear" in text and "is_listener = True" in text for text in verdict.warnings) is is_warned
 
@@ -223,13 +223,13 @@ def test_a_silent_class_is_named_with_the_remedy(silent_s, is_warned):
         ("pause n3", ("n3",), False),
     ],
 )
-def test_a_pause_or_an_isolation_of_nodes_without_watchers_is_a_warning(command, nodes, is_warned):
+def test_pausing_or_isolating_only_nodes_without_watchers_causes_a_warning(command, nodes, is_warned):
     windows = [EventWindow("quiet"), EventWindow(command, 9, 10.5, 14, nodes=nodes)]
     watchers = {"n1": {9: 40}, "n2": {7: 40, 9: 0}, "n3": {2: 0}}
     assert bool([*blind_spots.of_watchers(windows, watchers)]) is is_warned
 
 
-def test_too_many_instances_for_a_process_are_a_warning():
+def test_too_many_fleet_instances_per_process_cause_a_warning():
     assert [*blind_spots.of_instances(200, 1), *blind_spots.of_instances(1000, 4)] == []
     assert "use --processes 4" in next(blind_spots.of_instances(1000, 2)).text
 
@@ -241,7 +241,7 @@ def test_keys_that_have_long_outlived_their_ttl_at_the_end_are_a_warning():
     assert "up to 12.0 s" in caveat.text
 
 
-def test_an_event_that_is_left_out_is_a_kept_warning():
+def test_a_skipped_event_is_recorded_as_a_warning_in_the_result():
     happened = replace(RESTART, windows=[*RESTART.windows, EventWindow("add", left_out="no joins")])
     (warning,) = judge(ledger_of(), happened, plan_of("", "listed")).result.warnings
     assert warning.text.endswith("1 event that this system lacks: 2 (add)")

@@ -9,7 +9,9 @@ from tests.loadtests.scripted import Route, Script, played
 
 
 @pytest.mark.parametrize(("events", "has_names", "has_all"), [(1, True, True), (11, False, True), (14, False, False)])
-def test_each_event_keeps_its_row_and_the_other_figures_make_room(events: int, has_names: bool, has_all: bool) -> None:
+def test_each_event_keeps_its_row_on_the_screen_and_other_results_are_dropped_to_fit(
+    events: int, has_names: bool, has_all: bool
+) -> None:
     routes = (Route("GET", "look", 0.01, 0.1), Route("POST", "buy", 0.01, 0.1))
     verdict = played(Script(routes, (), "hangs", 0), "stall<1s")
     verdict = replace(verdict, costs=[verdict.costs[0], *[verdict.costs[1]] * events])

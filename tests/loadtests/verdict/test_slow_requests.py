@@ -68,16 +68,16 @@ SLOW_FOLLOWER = {"all": {Quantity.FSYNC: 0.06}, "n3": {Quantity.ROUND_TRIP: 0.4}
         ("set.p50<1s,rate>1000", "network reads n3"),
     ],
 )
-def test_the_requests_that_missed_are_explained(require, expected):
+def test_the_diagnosis_explains_the_requests_that_missed_the_requirement(require, expected):
     assert found(SPREAD, SLOW_FOLLOWER, require=require) == expected
 
 
-def test_writes_that_took_no_time_are_explained_without_reads():
+def test_writes_with_zero_latency_and_no_reads_get_an_unclear_diagnosis():
     """A locustfile may report a business event as a request with ``response_time=0``."""
     assert found([("buy", "", 30, 0)], {}) == "unclear writes"
 
 
-def test_latency_by_answering_node():
+def test_latency_is_broken_down_by_the_node_that_answered():
     result = msgspec.json.decode(msgspec.json.encode(result_of(SPREAD, SLOW_FOLLOWER)), type=Result)
     assert profile_text.tails(result)["write p99"] == {"n1": "64.9 ms"}
     assert profile_text.latency_table(result)[3] == ["n3", "90", "411 ms", "411 ms", "0", "–", "–"]
@@ -96,11 +96,11 @@ def test_latency_by_answering_node():
         ("/checkout", "linearizable", Quantity.FSYNC, "unclear"),
     ],
 )
-def test_a_delay_is_named_only_for_requests_that_wait_for_it(name, level, quantity, cause):
+def test_a_delay_is_diagnosed_as_the_cause_only_for_requests_that_wait_for_it(name, level, quantity, cause):
     assert result_of([(name, "n1", 100, 12)], {"all": {quantity: 0.01}}, level=level).diagnosis.cause == cause
 
 
-def test_the_slow_disk_of_one_leader_explains_the_tail():
+def test_the_slow_disk_of_one_leader_is_diagnosed_as_the_cause_of_the_tail_latency():
     requests = [("kv:set", "n1", 100, 4), ("kv:set", "n2", 100, 30), ("kv:set", "n3", 100, 4)]
     means = {"all": {Quantity.ROUND_TRIP: 0.002}, "n2": {Quantity.FSYNC: 0.021}}
     assert found(requests, means, leaders=ADDRESSES) == "disk writes n2"
@@ -121,16 +121,16 @@ def test_a_stall_is_not_blamed_on_the_disk(stalled, expected):
 
 
 @pytest.mark.parametrize(("throttled", "cause"), [("n1", "node-cpu"), ("n3", "unclear")])
-def test_a_throttled_node_counts_only_if_requests_need_it(throttled, cause):
+def test_a_throttled_node_is_the_cause_only_if_requests_depend_on_it(throttled, cause):
     assert result_of([("kv:set", "n1", 100, 70)], {throttled: {Quantity.THROTTLED: 0.7}}).diagnosis.cause == cause
 
 
 @pytest.mark.parametrize(("tail_ms", "cause"), [(30, "node-cpu"), (900, "unclear")])
-def test_rare_throttling_explains_only_a_short_tail(tail_ms, cause):
+def test_rare_throttling_is_the_cause_only_of_a_small_tail_latency(tail_ms, cause):
     requests = [("kv:set", "n1", 970, 2), ("kv:set", "n1", 30, tail_ms)]
     assert result_of(requests, {"n1": {Quantity.THROTTLED: 0.05}}, require="p99<20ms").diagnosis.cause == cause
 
 
 @pytest.mark.parametrize(("cpu", "count", "cause"), [(0.4, 480, "node-cpu"), (0.03, 24, "unclear")])
-def test_cpu_time_per_request_counts_unless_the_node_is_idle(cpu, count, cause):
+def test_cpu_time_per_request_is_diagnosed_as_the_cause_unless_the_node_is_idle(cpu, count, cause):
     assert result_of([("kv:set", "n1", count, 20)], {"all": {Quantity.CPU: cpu}}).diagnosis.cause == cause

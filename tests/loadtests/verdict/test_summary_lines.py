@@ -170,7 +170,7 @@ def value_of(text):
 
 @pytest.mark.parametrize("folds", [False, True], ids=["kept", "folded"])
 @pytest.mark.parametrize(("seed", "measure"), [(1, ""), (2, "p99"), (3, "max")])
-def test_each_number_is_what_its_label_says(seed, measure, folds):
+def test_each_number_in_the_summary_matches_a_calculation_from_the_request_log(seed, measure, folds):
     log, printed = played(seed, "stall<1s,failures<1%" + (measure and f",{measure}<20ms"), folds=folds)
     expected = [*of_requests(log), *of_cause(log, measure), *of_events(log), *of_verdict(log, measure)]
     for line, (text, *numbers) in zip(filter(None, printed), expected, strict=True):

@@ -55,13 +55,13 @@ def check(script: Script) -> None:
 
 
 @pytest.mark.parametrize("first_seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (100, 200))])
-def test_the_figures_of_seeded_scripts_are_the_true_ones(first_seed: int) -> None:
+def test_the_results_of_seeded_scenarios_match_their_known_true_values(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 100):
         check(drawn(seed))
 
 
 @pytest.mark.parametrize("how", ["hangs", "refuses", "times out", "slows"])
-def test_a_pause_before_the_event_and_one_after_its_end_move_no_recovery(how: str) -> None:
+def test_pauses_before_an_event_and_long_after_it_do_not_change_its_recovery_time(how: str) -> None:
     for seed in range(30):
         rng = Random(seed)
         script = drawn(seed)
@@ -77,17 +77,19 @@ def test_a_pause_before_the_event_and_one_after_its_end_move_no_recovery(how: st
     [((5, 0.8), 2.8), ((6, 0.8), 0.5), ((6, 1.3), 4.3), ((9, 0.8), 0.5), ((8.5, 1.3), math.inf)],
     ids=["soon", "later", "later and long", "at the end", "at the end and long"],
 )
-def test_after_two_normal_seconds_a_short_pause_is_only_a_stall(pause: tuple[float, float], recovery_s: float) -> None:
+def test_a_short_pause_after_two_normal_seconds_is_a_stall_but_does_not_extend_recovery(
+    pause: tuple[float, float], recovery_s: float
+) -> None:
     verdict = played(Script((BUY,), (BUY,), "hangs", 0.5, is_open_loop=True, pauses=(pause,)), "recovery<1s,stall<1s")
     assert [finding.value for finding in verdict.findings] == pytest.approx([recovery_s, pause[1]], abs=0.11)
 
 
-def test_failures_count_after_any_normal_time() -> None:
+def test_failures_extend_the_recovery_time_even_after_a_long_normal_period() -> None:
     (finding,) = judged("recovery<1s", (8, 0.01, "HTTP_503"), (8.01, 0.01, "HTTP_503")).findings
     assert finding.value == pytest.approx(5.02)
 
 
-def test_a_rare_route_that_is_always_slow_is_normal() -> None:
+def test_a_rare_route_that_is_always_slow_does_not_extend_the_recovery_time() -> None:
     (finding,) = judged("recovery<1s", *((due_s, 0.2, "") for due_s in (1, 3.5, 5, 7))).findings
     assert finding.value == 0
 
@@ -101,7 +103,9 @@ def test_another_routes_successes_hide_no_stall_and_the_table_names_the_route() 
 @pytest.mark.parametrize("how", ["hangs", "refuses", "times out"])
 @pytest.mark.parametrize("period_s", [0.02, 0.7])
 @pytest.mark.parametrize(("outage_s", "recovery_s"), [(4, 4), (6.8, math.inf), (99, math.inf)])
-def test_a_single_user_shows_the_recovery(how: str, period_s: float, outage_s: float, recovery_s: float) -> None:
+def test_the_recovery_time_is_measured_correctly_with_a_single_user(
+    how: str, period_s: float, outage_s: float, recovery_s: float
+) -> None:
     routes = (replace(BUY, period_s=period_s),)
     (finding,) = played(Script(routes, routes, how, outage_s), "recovery<3s").findings
     assert finding.value == pytest.approx(recovery_s, abs=period_s)
@@ -126,14 +130,16 @@ def judged(required: str, *of_pay: tuple[float, float, str], others: str = "POST
     [("POST", [3], 0.3), ("GET", [3], 0.3), ("POST", [3, 3.3], 0.6), ("POST", [3, 5, 7], 6.01)],
     ids=["once", "once, and the only write", "and its retry", "at each use"],
 )
-def test_a_rare_name_stalls_only_while_it_is_seen_to_fail(others: str, failed_s: list, stall_s: float) -> None:
+def test_a_rare_request_name_counts_as_stalled_only_while_its_requests_fail(
+    others: str, failed_s: list, stall_s: float
+) -> None:
     failures = [(due_s, 0.3, "HTTP_503") for due_s in failed_s]
     (finding,) = judged("stall<1s", (1, 0.01, ""), *failures, (9, 0.01, ""), others=others).findings
     assert finding.value == pytest.approx(stall_s)
 
 
 @pytest.mark.parametrize("others", ["GET", "POST"])
-def test_a_name_that_was_frequent_only_at_the_start_is_rare_later(others: str) -> None:
+def test_a_request_name_that_was_frequent_only_at_the_start_counts_as_rare_later(others: str) -> None:
     logins = [(user / 50, 0.01, "") for user in range(50)]
     (finding,) = judged("stall<1s", *logins, (4, 0.3, "HTTP_503"), (9, 0.01, ""), others=others).findings
     assert finding.value == pytest.approx(0.3)
@@ -149,13 +155,13 @@ def test_a_name_that_was_frequent_only_at_the_start_is_rare_later(others: str) -
         ("pay.stall<5s", False),
     ],
 )
-def test_a_term_warns_if_its_stall_would_fit_between_two_requests(required: str, warns: bool) -> None:
+def test_a_stall_requirement_warns_if_requests_are_too_far_apart_to_test_it(required: str, warns: bool) -> None:
     verdict = judged(required, (4, 0.01, ""), (8, 0.01, ""), others="GET")
     assert verdict.held
     assert (f"WARNING: {required} was not tested in event 1" in str(verdict.conclusion())) is warns
 
 
-def test_only_terms_on_events_warn_of_an_unused_cluster() -> None:
+def test_only_event_requirements_warn_that_the_cluster_received_no_requests() -> None:
     (warning,) = judged("p99<1s,stall<1s", unused_cluster="at all").warnings
     assert warning == "stall<1s was not tested: the application sent this cluster no request at all"
 
@@ -175,7 +181,9 @@ def test_only_terms_on_events_warn_of_an_unused_cluster() -> None:
         ("p99<1s", [5, 9], False),
     ],
 )
-def test_a_term_excuses_the_failures_of_its_name_and_interval(required: str, failed_s: list, held: bool) -> None:
+def test_a_requirement_excuses_only_the_failures_of_its_request_name_and_time_interval(
+    required: str, failed_s: list, held: bool
+) -> None:
     assert judged(required, *((due_s, 0.01, "HTTP_503") for due_s in failed_s)).held is held
 
 
@@ -188,7 +196,7 @@ def test_a_latency_of_many_minutes_is_not_clamped() -> None:
     assert judged("max<5m", (4, 600, "")).findings[0].value == pytest.approx(10, rel=0.001)
 
 
-def test_no_further_wait_lowers_a_percentile_or_the_mean() -> None:
+def test_adding_unanswered_requests_never_lowers_a_percentile_or_the_mean() -> None:
     rng = Random(1)
     for _ in range(100):
         times = sorted(rng.choices(range(1, 50), k=10))
@@ -205,7 +213,7 @@ def test_no_further_wait_lowers_a_percentile_or_the_mean() -> None:
             waits[rng.randrange(1, 100)] += rng.randrange(1, 5)
 
 
-def test_requests_outside_the_interval_dilute_no_share_and_still_have_their_own_figures() -> None:
+def test_requests_before_the_measurement_count_only_in_requirements_that_name_them() -> None:
     ledger = Ledger(0)
     for _ in range(98):
         ledger.note(1, 0.002, "PUT", "seed", "")
@@ -221,7 +229,7 @@ def test_requests_outside_the_interval_dilute_no_share_and_still_have_their_own_
     assert values == pytest.approx([0.5, 100 / 3, 0.5, 3, 0.002], rel=0.001)
 
 
-def test_a_success_without_a_time_counts_in_the_rate_but_in_no_latency() -> None:
+def test_a_success_without_a_response_time_counts_in_throughput_but_not_in_latency() -> None:
     ledger = Ledger(0)
     for took_s in (None, None, None, 0.002):
         ledger.note(1, took_s, "WS", "tick", "")
@@ -229,13 +237,13 @@ def test_a_success_without_a_time_counts_in_the_rate_but_in_no_latency() -> None
     assert (ledger.window.rate_per_s, ledger.window.latencies.percentile_ms(50)) == (2, 2)
 
 
-def test_the_methods_of_one_name_have_a_row_each() -> None:
+def test_each_http_method_of_a_request_name_has_its_own_row() -> None:
     routes = (BUY, replace(BUY, method="GET"))
     lines = played(Script(routes, (), "hangs", 0), "max<1s").window.latencies.lines(END_S)
     assert [line.split("  ")[0] for line in lines[1:4]] == ["GET buy", "POST buy", "all"]
 
 
-def test_the_codes_of_failures_are_bounded() -> None:
+def test_the_number_of_distinct_failure_codes_is_bounded() -> None:
     verdict = judged("max<1s", *((4, 0.01, f"order {number} is lost") for number in range(300)))
     failures = verdict.window.latencies.failures
     assert (len(failures), failures.total()) == (NAMES_MAX + 1, 300)
@@ -250,7 +258,9 @@ def test_the_codes_of_failures_are_bounded() -> None:
         ("max<1s", True, 9, set(), 0),
     ],
 )
-def test_users_that_all_stop_early_have_not_made_the_load(required, wanted_users, stopped_s, causes, warnings) -> None:
+def test_users_that_all_stop_early_are_reported_as_missing_load(
+    required, wanted_users, stopped_s, causes, warnings
+) -> None:
     ledger = Ledger(0)
     ledger.note(1, 0.01, "GET", "look", "")
     ledger.advance(END_S)

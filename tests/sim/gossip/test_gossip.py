@@ -18,12 +18,12 @@ from tests.tiers import scaled
 
 
 @pytest.mark.parametrize("seed", range(scaled(20)))
-def test_after_misfortunes_all_agree(seed: int) -> None:
+def test_all_members_agree_after_random_faults(seed: int) -> None:
     agree(unlucky(seed))
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_member_that_leaves_never_fails(seed: int) -> None:
+def test_a_member_that_leaves_is_never_declared_failed(seed: int) -> None:
     world = World(Settings(members=6, seed=seed))
     world.run(10.0)
     host = world.running[0]
@@ -36,7 +36,7 @@ def test_a_member_that_leaves_never_fails(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_crash_is_seen_by_all_within_the_formulas_bounds(seed: int) -> None:
+def test_all_members_detect_a_crash_within_the_bounds_of_the_suspicion_timeout(seed: int) -> None:
     world = World(Settings(members=5, seed=seed))
     world.run(10.0)
     victim, began = world.rng.choice(world.running), world.now
@@ -49,7 +49,7 @@ def test_a_crash_is_seen_by_all_within_the_formulas_bounds(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_pause_of_three_seconds_is_refuted(seed: int) -> None:
+def test_a_member_paused_for_three_seconds_is_not_declared_failed(seed: int) -> None:
     world = World(Settings(members=5, seed=seed))
     world.run(10.0)
     host = world.running[0]
@@ -58,7 +58,7 @@ def test_a_pause_of_three_seconds_is_refuted(seed: int) -> None:
     assert world.failures == []
 
 
-def test_a_long_pause_is_a_death_and_a_return() -> None:
+def test_a_member_paused_for_long_is_declared_failed_and_rejoins_with_a_new_incarnation() -> None:
     world = World(Settings(members=5, seed=1))
     world.run(10.0)
     host = world.running[0]
@@ -70,7 +70,7 @@ def test_a_long_pause_is_a_death_and_a_return() -> None:
 
 
 @pytest.mark.slow
-def test_halves_that_forgot_each_other_find_each_other_again() -> None:
+def test_the_two_sides_of_a_long_partition_merge_again_after_it_heals() -> None:
     world = World(Settings(members=6, seed=2))
     world.run(10.0)
     world.divide(world.running[:3])
@@ -81,14 +81,14 @@ def test_halves_that_forgot_each_other_find_each_other_again() -> None:
 
 
 @pytest.mark.slow
-def test_lost_datagrams_alone_kill_nobody_while_tcp_gets_through() -> None:
+def test_udp_loss_alone_causes_no_member_to_be_declared_failed_while_tcp_works() -> None:
     world = World(Settings(members=12, seed=3, loss=0.15))
     world.run(90.0)
     assert world.failures == []
 
 
 @pytest.mark.slow
-def test_lifeguard_makes_fewer_mistakes() -> None:
+def test_lifeguard_reduces_false_failure_detections() -> None:
     deaths = []
     for profile in (LAN, without_lifeguard(LAN)):
         world = World(Settings(members=12, seed=4, profile=profile, loss=0.35, tcp=False, settled=True))
@@ -98,7 +98,7 @@ def test_lifeguard_makes_fewer_mistakes() -> None:
 
 
 @pytest.mark.slow
-def test_gossip_reaches_all_of_a_hundred_and_ends() -> None:
+def test_a_broadcast_reaches_all_of_a_hundred_members_and_then_stops() -> None:
     world = World(Settings(members=100, seed=5, settled=True, stream_bytes=False))
     world.run(5.0)
     payload = b"\x03an event"
@@ -112,7 +112,7 @@ def test_gossip_reaches_all_of_a_hundred_and_ends() -> None:
 
 
 @pytest.mark.slow
-def test_the_same_seed_is_the_same_world() -> None:
+def test_the_same_seed_gives_the_same_simulation() -> None:
     assert story_of(Settings(members=5, seed=6, loss=0.2)) == story_of(Settings(members=5, seed=6, loss=0.2))
 
 

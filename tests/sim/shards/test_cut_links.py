@@ -79,7 +79,7 @@ def cuts_to_try() -> list[object]:
 
 
 @pytest.mark.parametrize(("nodes", "replicas", "links"), cuts_to_try())
-def test_every_node_serves_every_group_across_a_cut(nodes: int, replicas: int, links: tuple[Link, ...]) -> None:
+def test_every_node_serves_every_group_despite_a_cut_link(nodes: int, replicas: int, links: tuple[Link, ...]) -> None:
     async def plot(world: World) -> None:
         world.links.sever(links)
         await asyncio.sleep(RECOVERY_S)
@@ -96,7 +96,7 @@ def test_every_node_serves_every_group_across_a_cut(nodes: int, replicas: int, l
     run(plot, nodes, replicas)
 
 
-def test_a_flapping_link_gets_no_leadership_back_until_it_is_stable() -> None:
+def test_the_nodes_of_a_flapping_link_get_no_leadership_back_until_it_is_stable() -> None:
     async def plot(world: World) -> None:
         one, other, third = leaders(world)
         for _ in range(3):
@@ -122,7 +122,7 @@ def test_a_node_gets_its_leadership_back_at_once_only_after_its_first_restart() 
     run(plot, hold_s=HOLD_S)
 
 
-def test_an_isolated_node_is_no_cut_link() -> None:
+def test_an_isolated_node_is_not_reported_as_a_cut_link() -> None:
     async def plot(world: World) -> None:
         node = world.leader(2).me
         world.links.sever([link for link in permutations(world.founders, 2) if node in link])
@@ -134,7 +134,7 @@ def test_an_isolated_node_is_no_cut_link() -> None:
     run(plot)
 
 
-def test_a_node_that_can_dial_nobody_reports_it() -> None:
+def test_a_node_whose_outgoing_links_all_fail_reports_a_cut_link() -> None:
     async def plot(world: World) -> None:
         node = world.leader(2).me
         world.links.sever([(node, other) for other in world.founders if other != node])

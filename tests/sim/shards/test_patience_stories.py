@@ -63,7 +63,7 @@ def waited_s(ask: Callable[[World, str], Awaitable[object]]) -> float:
     return times[0]
 
 
-def test_a_read_of_a_key_that_a_transaction_holds() -> None:
+def test_a_follower_read_of_a_key_locked_by_a_transaction_is_not_delayed_by_a_busy_leader() -> None:
     async def ask(world: World, follower: str) -> None:
         writing = world.spawn(write(world, KEY, OTHER))
         await world.until(lambda: world.truth.groups[2].held, 0.0001)
@@ -73,7 +73,7 @@ def test_a_read_of_a_key_that_a_transaction_holds() -> None:
     assert waited_s(ask) < SOON_S
 
 
-def test_the_first_poll_of_a_wait_for_a_key() -> None:
+def test_the_first_poll_of_a_key_wait_at_a_follower_is_not_delayed_by_a_busy_leader() -> None:
     async def ask(world: World, follower: str) -> None:
         async def poll(at: Process, deadline: float) -> None:
             local = at.sharding.routing.local[2]

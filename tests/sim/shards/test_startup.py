@@ -60,7 +60,7 @@ def has_data_of_group_2(group: int, body: bytes) -> bool:
 
 
 @pytest.mark.parametrize("missed_writes", [2, 50], ids=["entries", "snapshot"])
-def test_a_start_is_not_over_before_a_replica_has_what_it_missed(missed_writes: int) -> None:
+def test_startup_is_not_complete_before_each_replica_has_caught_up(missed_writes: int) -> None:
     async def plot(world: World, node: str) -> None:
         committed = world.replicas(2)[world.leader(2).me].applied_index
         process = await restarted(world, node, has_data_of_group_2)
@@ -73,7 +73,7 @@ def test_a_start_is_not_over_before_a_replica_has_what_it_missed(missed_writes: 
     play(plot, missed_writes)
 
 
-def test_a_group_without_a_leader_is_excused_after_an_election_and_the_start_stays_over() -> None:
+def test_startup_stops_waiting_for_a_leaderless_group_and_then_stays_complete() -> None:
     async def plot(world: World, node: str) -> None:
         lost_groups = {2}
         process = await restarted(world, node, lambda group, body: group in lost_groups)
@@ -89,7 +89,7 @@ def test_a_group_without_a_leader_is_excused_after_an_election_and_the_start_sta
     play(plot)
 
 
-def test_a_node_that_hears_nobody_loads_its_replicas_but_its_start_is_not_over() -> None:
+def test_an_isolated_node_loads_its_replicas_but_does_not_complete_its_startup() -> None:
     async def plot(world: World, node: str) -> None:
         process = await restarted(world, node, lambda group, body: True)
         sharding = process.sharding
@@ -103,7 +103,7 @@ def test_a_node_that_hears_nobody_loads_its_replicas_but_its_start_is_not_over()
     play(plot)
 
 
-def test_the_time_in_which_a_node_was_cut_off_excuses_no_group() -> None:
+def test_time_spent_cut_off_does_not_shorten_the_startup_wait_for_a_groups_leader() -> None:
     async def plot(world: World, node: str) -> None:
         lost_groups = {1, 2}
         process = await restarted(world, node, lambda group, body: group in lost_groups)
@@ -120,7 +120,7 @@ def test_the_time_in_which_a_node_was_cut_off_excuses_no_group() -> None:
 
 
 @pytest.mark.parametrize("missed_writes", [2, 50], ids=["entries", "snapshot"])
-def test_a_replica_that_hears_its_leader_is_not_fresh_before_it_has_what_it_missed(missed_writes: int) -> None:
+def test_a_replica_in_contact_with_its_leader_serves_fresh_reads_only_after_catching_up(missed_writes: int) -> None:
     async def read(process: Process, deadline: float) -> str:
         try:
             await process.sharding.store.read([KEY], Level.NONE, deadline=deadline, freshness_s=1.0)
@@ -141,7 +141,9 @@ def test_a_replica_that_hears_its_leader_is_not_fresh_before_it_has_what_it_miss
 
 
 @pytest.mark.parametrize(("replicas", "is_needed"), [(5, True), (3, False)])
-def test_the_start_of_a_new_member_waits_for_its_vote_where_it_is_needed(replicas: int, is_needed: bool) -> None:
+def test_the_startup_of_a_new_member_waits_until_it_votes_in_the_groups_that_need_it(
+    replicas: int, is_needed: bool
+) -> None:
     world = World(0, nodes=3, delay_s=0.01, copy_rows=400, failed_after_s=60.0, storm_s=30.0)
     node = NODES[3]
 

@@ -34,7 +34,9 @@ HOLD = dict.fromkeys((2, 3), Part(held_prefix="k/"))
 
 
 @story
-async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: World, node: str) -> None:
+async def test_two_attempts_with_one_id_get_the_same_answer_if_the_first_key_is_only_compared(
+    world: World, node: str
+) -> None:
     guard = Compare(FIRST, CompareTarget.REVISION, Relation.NOT_EQUAL, 0)
     command = transactions.command_of(Transaction([guard], [world.clients.command(Op.SET, SECOND)]))
     request = world.clients.request([command], has_id=True)
@@ -50,7 +52,9 @@ async def test_two_attempts_with_one_id_whose_first_key_is_only_compared(world: 
 
 
 @story
-async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(world: World, node: str) -> None:
+async def test_a_read_lock_is_released_although_its_coordinator_and_another_group_are_paused(
+    world: World, node: str
+) -> None:
     async def hold(at: Process, deadline: float) -> None:
         async with at.sharding.coordinator.read_lock(HOLD, deadline):
             await asyncio.sleep(1)
@@ -67,7 +71,7 @@ async def test_a_hold_ends_though_its_coordinator_and_another_group_are_away(wor
 
 
 @story
-async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, node: str) -> None:
+async def test_a_slow_coordinator_keeps_its_read_lock_up_to_a_time_limit(world: World, node: str) -> None:
     reconciler.ORPHANED_S_MAX = 4.0  # The world puts it back.
 
     async def hold(at: Process, deadline: float) -> None:
@@ -81,7 +85,7 @@ async def test_a_slow_coordinator_keeps_its_hold_but_not_for_ever(world: World, 
 
 
 @story
-async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, node: str) -> None:
+async def test_a_read_lock_that_is_only_partly_acquired_frees_its_keys_at_once(world: World, node: str) -> None:
     async def hold(at: Process, deadline: float) -> None:
         async with at.sharding.coordinator.read_lock(HOLD, deadline):
             pytest.fail("it was to fail")
@@ -104,7 +108,7 @@ async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, n
 
 @pytest.mark.slow
 @story
-async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node: str) -> None:
+async def test_a_scan_page_can_be_read_while_its_keys_keep_expiring(world: World, node: str) -> None:
     sessions = [Command(Op.SET, f"s/{number}", "x", ttl_ms=10 * number) for number in range(1, 300)]
     await world.call(node, lambda at, deadline: at.keys.write(sessions, deadline=deadline), 1)
     is_busy = True
@@ -123,7 +127,9 @@ async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node:
 
 
 @story
-async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, node: str) -> None:
+async def test_a_snapshot_read_fails_verification_if_its_key_has_expired_in_the_meantime(
+    world: World, node: str
+) -> None:
     async def read_around_it(at: Process, deadline: float) -> None:
         snapshot_reads, store = at.sharding.snapshot_reads, at.sharding.routing.local[2].store
         spans = snapshot_reads.spans(Span([FIRST, SECOND]))
@@ -164,7 +170,7 @@ async def test_a_request_that_runs_out_of_time_leaves_no_keys_locked(world: Worl
 
 @pytest.mark.slow
 @story
-async def test_requests_for_the_same_keys_never_wait_for_each_other_in_a_circle(world: World, node: str) -> None:
+async def test_concurrent_requests_for_the_same_keys_never_deadlock(world: World, node: str) -> None:
     """In a storm a deadline would end such a wait, and no invariant would tell."""
     clients, end = world.clients, world.clock.time + 3
     kinds = (clients.transaction, clients.batch, clients.audit, clients.scan, clients.single, clients.clear)
@@ -192,7 +198,7 @@ def deletion(world: World, node: str, *keys: str) -> Awaitable[Any]:
 
 
 @story
-async def test_counts_and_folders_wait_for_a_prepared_transaction(world: World, node: str) -> None:
+async def test_counts_and_folder_listings_wait_for_a_prepared_transaction(world: World, node: str) -> None:
     """All votes are in, so the transaction has happened, and any group may show it."""
     deleting = world.spawn(deletion(world, node, FIRST, SECOND))
     await world.until(lambda: world.truth.groups[2].held and world.truth.groups[3].held, 0.0001)
@@ -207,7 +213,7 @@ async def test_counts_and_folders_wait_for_a_prepared_transaction(world: World, 
 
 
 @story
-async def test_a_long_count_at_another_node_is_of_one_state_and_outlasts_an_attempt(world: World, node: str) -> None:
+async def test_a_remote_count_that_outlasts_one_attempt_still_counts_a_single_snapshot(world: World, node: str) -> None:
     keys = ("k/{t}a0", "k/{t}b0")
     await world.operator.move(MoveOrder(2, [slot_of(keys[0])]))
     with pytest.MonkeyPatch.context() as patch:

@@ -63,7 +63,7 @@ def cut(world: World, node: str, others: list[str]) -> list[tuple[str, str]]:
 
 @pytest.mark.slow
 @story
-async def test_mirrors_go_when_nobody_watches_and_come_back_in_portions(world: World, node: str) -> None:
+async def test_watch_mirrors_are_dropped_without_watchers_and_refilled_in_chunks(world: World, node: str) -> None:
     reader = Reader(world, node)
     with patch.object(sharded_feed, "LINGER_S", 0.5):
         reader.feed.audience = lambda: 1
@@ -80,7 +80,7 @@ async def test_mirrors_go_when_nobody_watches_and_come_back_in_portions(world: W
 
 
 @story
-async def test_a_watch_goes_on_at_a_node_that_has_never_reached_one_group(world: World, node: str) -> None:
+async def test_a_watch_can_resume_at_a_node_that_has_never_reached_one_of_the_groups(world: World, node: str) -> None:
     token, reader = await Reader(world, node).begin(), Reader(world, node)
     await write(world, node, FIRST, SECOND)
     links = cut(world, node, [world.leader(3).me])
@@ -97,7 +97,9 @@ async def test_a_watch_goes_on_at_a_node_that_has_never_reached_one_group(world:
 
 @pytest.mark.slow
 @story
-async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard(world: World, node: str) -> None:
+async def test_an_unreachable_group_repeatedly_ends_watches_until_it_is_reachable_again(
+    world: World, node: str
+) -> None:
     reader = Reader(world, node)
     await reader.begin()
 
@@ -123,7 +125,9 @@ async def test_a_silent_group_ends_the_watches_again_and_again_until_it_is_heard
 
 
 @story
-async def test_a_node_that_may_have_missed_a_revocation_tells_nothing_new(world: World, node: str) -> None:
+async def test_a_node_that_may_have_missed_a_token_revocation_delivers_no_new_watch_events(
+    world: World, node: str
+) -> None:
     row = Command(Op.SET, f"{ROW_PREFIX}shop", "")
     await world.operator.insist(lambda at, deadline: at.keys.write([row], deadline=deadline))
     reader, leader = Reader(world, node), world.leader(HOME).me

@@ -32,7 +32,7 @@ LATE_SEEDS = {
 """Where the search for a rare mutant begins. If the worlds change, it only takes longer."""
 
 
-def test_worlds_keep_the_invariants_and_give_each_check_something_to_see() -> None:
+def test_random_sharded_simulations_keep_the_invariants_and_exercise_each_check() -> None:
     total = Counter[str]()
     for seed in range(36):
         try:
@@ -43,12 +43,12 @@ def test_worlds_keep_the_invariants_and_give_each_check_something_to_see() -> No
     assert [kind for kind in EXERCISED.split(", ") if not total[kind]] == []
 
 
-def test_a_damaged_node_is_lost_to_all_its_groups_and_nothing_else_is() -> None:
+def test_simulations_with_damaged_nodes_keep_the_invariants_and_replace_those_nodes() -> None:
     total = sum((World(seed, **damages.PROFILE).run() for seed in range(6)), Counter[str]())
     assert [kind for kind in ("harmless", "found damaged", "joins") if not total[kind]] == []
 
 
-def test_a_seed_is_the_same_world_in_every_process() -> None:
+def test_a_seed_gives_the_same_simulation_in_every_process() -> None:
     other, world = World(2), World(3)
     other.run()
     world.run()

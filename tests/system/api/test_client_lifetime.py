@@ -55,14 +55,14 @@ def test_a_client_with_one_address_learns_the_members_with_its_second_call(nodes
 
 
 @pytest.mark.parametrize("beginning", BEGINNINGS)
-def test_a_client_with_one_address_learns_the_members_when_it_begins_something_lasting(nodes, beginning):
+def test_a_client_with_one_address_learns_the_members_when_it_starts_a_long_operation(nodes, beginning):
     with Client(address_of(leading(nodes)), PATIENCE_S) as client, BEGINNINGS[beginning](client, "sync"):
         eventually(lambda: ports_known_to(client), ports_of(nodes))
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("beginning", BEGINNINGS)
-async def test_an_async_client_with_one_name_learns_the_members_when_it_begins_something_lasting(nodes, beginning):
+async def test_an_async_client_with_one_hostname_learns_the_members_on_a_long_operation(nodes, beginning):
     client = AsyncClient(address_of(leading(nodes), "localhost"), PATIENCE_S)
     async with client, BEGINNINGS[beginning](client, "async"):
         await asyncio.to_thread(eventually, lambda: ports_known_to(client), ports_of(nodes))
@@ -70,7 +70,7 @@ async def test_an_async_client_with_one_name_learns_the_members_when_it_begins_s
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("block", BLOCKS)
-async def test_nothing_remains_after_thousands_of_blocks_have_ended_at_once(nodes, block):
+async def test_no_key_or_lock_remains_after_thousands_of_context_managers_exit_at_once(nodes, block):
     leader = leading(nodes)
     async with AsyncClient(address_of(leader), PATIENCE_S) as client:
         stacks = [AsyncExitStack() for _ in range(3000)]
@@ -85,7 +85,7 @@ async def test_nothing_remains_after_thousands_of_blocks_have_ended_at_once(node
     assert leader.ask("GET", "/v1/locks?prefix=burst/").json == {"locks": []}
 
 
-def test_a_young_client_goes_on_after_its_only_address_has_died(start):
+def test_a_new_client_keeps_working_after_the_node_at_its_only_address_dies(start):
     nodes = cluster(start, 3)
     leader = leading(nodes)
     with Client(address_of(leader), PATIENCE_S) as client:
@@ -97,7 +97,7 @@ def test_a_young_client_goes_on_after_its_only_address_has_died(start):
         assert client.get("a") == "3"
 
 
-def test_a_try_that_a_frozen_node_grants_late_blocks_the_lock_only_briefly(start, monkeypatch):
+def test_a_non_blocking_acquire_granted_late_by_a_frozen_node_holds_the_lock_only_briefly(start, monkeypatch):
     node = start("n1")
     with Client(address_of(node), PATIENCE_S) as client:
         with client.lock("earlier"):  # It leaves a connection open, which the frozen node will read.

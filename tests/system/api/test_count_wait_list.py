@@ -64,7 +64,7 @@ def test_waits_and_a_watch_follow_their_key_to_other_groups(client):
             assert {wait.result().revision for wait in waits} == {revision} == {next(events).revision}
 
 
-def test_a_wait_outlasts_its_node(start):
+def test_a_wait_on_a_key_survives_the_death_of_the_leader(start):
     nodes = cluster(start, 3)
     with Client([node.ready["rest"] for node in nodes], PATIENCE_S) as client, ThreadPoolExecutor(6) as pool:
         client.set("k", "v")
@@ -77,7 +77,7 @@ def test_a_wait_outlasts_its_node(start):
 
 
 @pytest.mark.asyncio
-async def test_the_asyncio_client(addresses):
+async def test_the_asyncio_client_supports_incr_wait_folder_listing_and_count(addresses):
     async with AsyncClient(addresses, timeout=PATIENCE_S) as client:
         assert sorted(await asyncio.gather(*(client.incr("shared") for _ in range(200)))) == list(range(1, 201))
         async with AsyncExitStack() as stack:
@@ -90,7 +90,7 @@ async def test_the_asyncio_client(addresses):
         assert await client.count("up/") == 0
 
 
-def test_the_commands(addresses, monkeypatch):
+def test_the_incr_ls_count_and_wait_commands_work_on_a_real_cluster(addresses, monkeypatch):
     monkeypatch.setenv("DKV_NODES", ",".join(addresses))
     patient = ("--timeout", PATIENCE_S)
     assert dkv("incr", "cli/a/n", "--by", -3, "--ttl", 900, *patient).stdout == "-3\n"
@@ -104,7 +104,7 @@ def test_the_commands(addresses, monkeypatch):
     assert answer("wait", "cli/none", "--gone")["val"] is None
 
 
-def test_chaos_raises_no_alarm_about_a_sound_node(tmp_path):
+def test_the_count_workload_of_chaos_passes_on_a_healthy_node(tmp_path):
     options = ("--nodes", "1", "--groups", "2", "--time", "6", "--rate", "20", "--seed", "1", "--backups", "0")
     code, told = chaos(tmp_path / "run", *options, "--faults", "none", "--workload", "count")
     assert code == 0, told

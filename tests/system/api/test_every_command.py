@@ -139,7 +139,7 @@ def repeat_all(node, client, applied, keys):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("version", "groups"), [(OLDER, 1), (OLDER, 2), (EARLIER, 1), (NEWEST, 2)])
-def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, groups, version):
+def test_every_command_works_through_a_rolling_upgrade_a_backup_and_a_restore(start, tmp_path, groups, version):
     flags = ("--on-follower", "forward", "--groups", str(groups))
     nodes = cluster(released(version, start, tmp_path), 2, *flags)
     addresses = [node.ready["rest"] for node in nodes]
@@ -370,7 +370,7 @@ def route_of(row):
     return f"{method} {target.partition('?')[0]}"
 
 
-def test_each_op_and_each_route_for_keys_and_locks_has_a_row():
+def test_each_op_and_each_key_or_lock_route_has_a_row_in_the_test_table():
     assert ROWS.keys() >= EXAMPLES.keys()
     assert set(map(route_of, ROWS.values())) == {re.sub(r"{\w+}", "KEY", route) for route in (*KEYS, *LOCKS)}
 

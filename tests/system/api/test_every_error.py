@@ -86,7 +86,7 @@ async def check_clients(status, body):
         assert got == {"leader": None, "retry_after_s": None, **body, "error": in_python}
 
 
-async def test_the_refusals_of_a_running_node(start):
+async def test_errors_from_a_running_node_reach_both_clients_with_all_their_fields(start):
     node = start("n1")
     eventually(lambda: node.ask("GET", "/status").json["feature_level"], FEATURE_LEVEL)
     for code, line, body, headers in PROVOKED:
@@ -100,7 +100,7 @@ async def test_the_refusals_of_a_running_node(start):
             await check_clients(reply.status, answer)
 
 
-async def test_every_code_with_every_field(start_edge):  # noqa: F811
+async def test_every_error_code_reaches_both_clients_with_all_its_fields(start_edge):  # noqa: F811
     samples = {int: 7, float: 1.5, str: "text"}
     async with start_edge() as edge:
         for kind in filter(lambda each: each.status, errors.BY_CODE.values()):

@@ -339,7 +339,7 @@ ELSEWHERE = {
 """These ask no node, are for one node by its own address, or change the members; ``remove`` ends the test below."""
 
 
-def test_the_table_has_every_operation_and_each_pair_of_features():
+def test_the_test_tables_cover_every_operation_and_every_pair_of_features():
     source = inspect.getsource(sys.modules[__name__])
     assert [
         name for name in dir(Client) if name[0] != "_" and name not in ELSEWHERE and f".{name}(" not in source
@@ -364,7 +364,7 @@ def dialled(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("features", CLUSTERS, ids=str)
-def test_every_operation_works(features, start, tmp_path, dialled, subtests):
+def test_every_operation_works_with_each_combination_of_features(features, start, tmp_path, dialled, subtests):
     if features.nginx and PROGRAM is None:
         pytest.skip("needs nginx (Debian's nginx-light)")
     pki, root = Pki(tmp_path / "tls") if features.tls else None, ROOT if features.tokens else None

@@ -22,7 +22,7 @@ def bundled_writes(node):
 
 
 @pytest.mark.parametrize("groups", [1, 3])
-def test_each_forwarded_write_counts_once_throughout_an_upgrade(start, tmp_path, groups):
+def test_each_forwarded_write_is_applied_once_throughout_an_upgrade(start, tmp_path, groups):
     nodes = cluster(released("0.12.0", start, tmp_path), 3, "--on-follower", "forward")
     counts = dict.fromkeys(KEYS, 0)
 

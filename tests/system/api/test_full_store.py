@@ -27,7 +27,7 @@ def printed(node: Process, command: str) -> str:
 
 
 @pytest.mark.slow
-def test_the_smallest_member_limits_the_store_as_long_as_it_is_one(start: Start) -> None:
+def test_the_member_with_the_lowest_memory_limit_limits_the_store_until_it_is_removed(start: Start) -> None:
     n1 = start("n1")
     n2 = start("n2", "--join", n1.ready["gossip"], wait=False)
     n3 = start("n3", "--join", n1.ready["gossip"], "--state-bytes-max", str(LIMIT_BYTES))

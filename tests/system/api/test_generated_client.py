@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
-def test_a_generated_client_uses_keys_locks_and_the_cluster(start, tmp_path, monkeypatch):
+def test_a_client_generated_from_openapi_can_use_keys_locks_and_cluster_routes(start, tmp_path, monkeypatch):
     node = start("n1")
     node.put("first", "write")
     (tmp_path / "openapi.json").write_text(json.dumps(node.ask("GET", "/openapi.json").json))

@@ -51,7 +51,7 @@ def run(library, command, folder):
 
 
 @pytest.mark.parametrize("library", COMMANDS)
-def test_a_set_a_get_a_condition_a_watch_and_a_redirect(nodes, library):
+def test_common_http_libraries_can_set_get_compare_watch_and_be_redirected_at_a_follower(nodes, library):
     follower = nodes[leading(nodes) is nodes[0]]
     follower.settled("DELETE", "/v1/kv/k?forward=1")
     assert follower.settled("GET", "/v1/kv/k").status == 404
@@ -65,7 +65,7 @@ def test_a_set_a_get_a_condition_a_watch_and_a_redirect(nodes, library):
 @pytest.mark.parametrize(
     ("library", "language", "frame"), [("node", "js", "%s"), ("go", "go", GO_PROGRAM)], ids=["node", "go"]
 )
-def test_the_lines_of_the_manual(nodes, tmp_path, library, language, frame):
+def test_the_manuals_examples_for_other_languages_work(nodes, tmp_path, library, language, frame):
     code = re.search(f"## Other languages.*?```{language}\n(.*?)```", MANUAL, re.DOTALL)[1]
     (tmp_path / COMMANDS[library][-1]).write_text(frame % code.replace("127.0.0.1:30002", nodes[1].ready["rest"]))
     assert "grün" in run(library, COMMANDS[library], tmp_path)

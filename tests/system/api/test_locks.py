@@ -44,7 +44,7 @@ class Guarded:
         self.inside -= 1
 
 
-def test_one_holder_at_a_time_while_leaders_die(start: Start) -> None:
+def test_a_lock_has_one_holder_at_a_time_while_leaders_die(start: Start) -> None:
     nodes = cluster(start, 3)
     guarded, failed = Guarded(), list[BaseException]()
 
@@ -87,7 +87,7 @@ def test_a_follower_forwards_a_batch_of_renewals(start: Start) -> None:
         assert [client.lock_state(name).holder.ttl > 600 for name in "abc"] == [True, False, True]
 
 
-def test_a_holder_that_dies_is_followed_when_its_time_is_over(start: Start) -> None:
+def test_the_lock_of_a_killed_holder_passes_on_after_its_ttl(start: Start) -> None:
     node = start("n1")
     script = (
         "import sys, time; from dkv.client import Client\n"
@@ -114,7 +114,7 @@ def test_a_holder_that_dies_is_followed_when_its_time_is_over(start: Start) -> N
         mortal.communicate()
 
 
-def test_tasks_and_a_loop_that_is_busy(start: Start) -> None:
+def test_async_tasks_keep_their_lock_while_the_event_loop_is_blocked_beyond_the_ttl(start: Start) -> None:
     node = start("n1")
 
     async def work() -> list[int]:
@@ -131,7 +131,7 @@ def test_tasks_and_a_loop_that_is_busy(start: Start) -> None:
     assert tokens[0] != tokens[1]
 
 
-def test_a_holder_that_cannot_renew_is_told(start: Start) -> None:
+def test_a_holder_that_cannot_renew_its_lock_gets_on_lost_and_a_lock_lost_error(start: Start) -> None:
     node = start("n1")
     told = threading.Event()
     with Client(address(node), timeout=5) as client:
@@ -166,7 +166,7 @@ class Command:
 
 
 @pytest.mark.real_starts
-def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start, tmp_path, monkeypatch) -> None:
+def test_dkv_lock_runs_a_command_under_the_lock_and_returns_its_exit_code(start: Start, tmp_path, monkeypatch) -> None:
     unreadable = tmp_path / "unreadable"  # as root's folders are after `su`
     unreadable.mkdir(mode=0o600)
     monkeypatch.setenv("PATH", str(unreadable), prepend=":")
@@ -194,7 +194,7 @@ def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start, t
 
 
 @pytest.mark.real_starts
-def test_signals_reach_the_command_and_a_lost_lock_ends_it(start: Start) -> None:
+def test_dkv_lock_forwards_signals_to_its_command_and_ends_it_if_the_lock_is_lost(start: Start) -> None:
     node = start("n1")
     command = Command(node)
     script = "trap 'echo told; exit 5' USR1; echo ready; while :; do sleep 0.1; done"
@@ -242,7 +242,7 @@ def test_a_job_and_its_children_are_dead_before_the_lock_passes_on(start: Start,
 
 
 @pytest.mark.real_starts
-def test_neither_a_resized_window_nor_a_hangup_under_nohup_ends_anything(start: Start) -> None:
+def test_dkv_lock_survives_a_window_resize_and_a_sighup_under_nohup(start: Start) -> None:
     node = start("n1")
     holding = Command(node).begin("jobs")
     assert holding.stdout is not None
@@ -263,7 +263,7 @@ def test_neither_a_resized_window_nor_a_hangup_under_nohup_ends_anything(start: 
     assert (waiting.communicate("done\n", timeout=60)[0], waiting.returncode) == ("done\n", 0)
 
 
-def test_a_job_with_a_pipe_for_its_input_can_ask_at_the_terminal(start: Start) -> None:
+def test_a_job_under_dkv_lock_can_read_from_the_terminal_although_its_stdin_is_a_pipe(start: Start) -> None:
     keyboard, terminal = pty.openpty()
     at_terminal = ("sh", "-c", f'exec 3<>{os.ttyname(terminal)}; exec "$@"', "sh")
     job = Command(start("n1")).begin("jobs", "--", "sh", "-c", "read word </dev/tty; echo $word", under=at_terminal)
@@ -275,7 +275,7 @@ def test_a_job_with_a_pipe_for_its_input_can_ask_at_the_terminal(start: Start) -
         os.close(terminal)
 
 
-def test_a_standby_outlasts_an_outage_and_an_admin_stops_its_job(start: Start, tmp_path) -> None:
+def test_a_waiting_dkv_lock_survives_an_outage_and_dkv_unlock_stops_its_job(start: Start, tmp_path) -> None:
     node = start("n1", rest=f"127.0.0.1:{free_pair()[0]}")
     rest, began = address(node), tmp_path / "began"
     held = node.settled("PUT", "/v1/locks/jobs?id=dead&ttl=3600").json["token"]

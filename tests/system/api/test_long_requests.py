@@ -154,7 +154,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("ending", ENDINGS.values(), ids=ENDINGS)
-def test_each_kind_ends_properly(ending, nodes, start):
+def test_each_kind_of_long_request_has_the_expected_outcome_for_each_way_of_ending(ending, nodes, start):
     nodes = cluster(start, ending.own_nodes, *FORWARDING) if ending.own_nodes else nodes
     expected = {
         (by, kind, place): getattr(ending, "lock" if kind == "election" else kind)
@@ -172,7 +172,7 @@ def test_each_kind_ends_properly(ending, nodes, start):
 
 
 @pytest.mark.asyncio
-async def test_closed_clients_renew_and_release_what_they_hold(nodes, monkeypatch):
+async def test_closed_clients_still_renew_and_release_their_locks_and_ephemeral_keys(nodes, monkeypatch):
     blocking, client = Client(addresses_of(nodes), PATIENCE_S), AsyncClient(addresses_of(nodes), PATIENCE_S)
 
     def ttls():
@@ -189,7 +189,7 @@ async def test_closed_clients_renew_and_release_what_they_hold(nodes, monkeypatc
     assert [(blocking.lock_state(name).holder, blocking.get(name)) for name in "ab"] == [(None, None)] * 2
 
 
-def test_many_waits_do_not_stop_their_client(nodes):
+def test_two_thousand_open_waits_do_not_block_the_writes_or_locks_of_their_client(nodes):
     """With the usual limit of open files, a part of these waits has to take turns with the others."""
     result = asyncio.run(measure(addresses_of(nodes), by_client, "many", 2000, open_s=3, timeout_s=PATIENCE_S))
     assert (result.answers, result.failed_sets, result.is_lock_kept) == (2000, [], True)

@@ -43,7 +43,9 @@ def timeless(node: Process) -> Client:
     return Client(node.ready["rest"], timeout=PATIENCE_S, clock=lambda: 0.0)
 
 
-def test_a_retry_beside_a_bulk_load_gets_its_first_answer(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_during_another_clients_bulk_load_gets_its_original_answer(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node, revisions = start("n1"), []
     with timeless(node) as alice, timeless(node) as bob:
 
@@ -80,7 +82,7 @@ def test_a_retry_whose_id_is_forgotten_ends_as_unknown_also_after_a_restart(
         assert [bob.get(key) for key in ("owner", "idle", "new")] == ["bob", "after", "bob"]
 
 
-def test_every_kind_of_write_over_groups_passes_after_an_overflow_and_none_is_repeated(
+def test_multi_group_writes_work_after_an_id_table_overflow_and_are_never_applied_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = [f"k/{number}" for number in range(12)]
@@ -122,7 +124,7 @@ def test_every_kind_of_write_over_groups_passes_after_an_overflow_and_none_is_re
 
 @pytest.mark.parametrize(("groups", "atomic"), [(1, True), (2, True), (2, False)])
 @pytest.mark.parametrize("arrives", [True, False], ids=["reply lost", "request lost"])
-def test_a_write_in_doubt_during_the_upgrade_to_marks_takes_effect_once(
+def test_a_write_retried_across_the_upgrade_from_0_7_takes_effect_once(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, groups: int, atomic: bool, arrives: bool
 ) -> None:
     nodes = cluster(released("0.7.0.dev0", start, tmp_path), 1)

@@ -114,13 +114,13 @@ def node_stops(proxied):
     assert [(each["code"], each["retryable"]) for each in errors] == [("SHUTTING_DOWN", True)] * 3
 
 
-def test_each_kind_with_each_ending(behind):
+def test_long_requests_behind_a_proxy_end_correctly_on_answer_timeout_hangup_and_stop(behind):
     proxied = behind()
     for ending in (answer_comes, time_is_over, caller_hangs_up, node_stops):
         ending(proxied)
 
 
-def test_only_a_wait_outlasts_the_short_timeouts_and_a_frozen_node_holds_no_request(behind):
+def test_only_waits_outlast_the_short_proxy_timeouts_and_a_frozen_node_gives_an_error(behind):
     proxied = behind(hurried)
     answered, frozen = (proxied.send("GET", f"/v1/wait/{key}?timeout=1h") for key in "ab")
     time.sleep(SHORT_S + 0.5)
@@ -133,7 +133,7 @@ def test_only_a_wait_outlasts_the_short_timeouts_and_a_frozen_node_holds_no_requ
 
 
 @pytest.mark.parametrize("example", [haproxy.EXAMPLE, nginx.EXAMPLE], ids=lambda path: path.name)
-def test_the_timeouts_cover_the_longest_waits(example):
+def test_the_proxy_timeouts_in_the_examples_exceed_the_longest_waits(example):
     found = {int(count) * {"s": 1, "m": 60}[unit] for _, count, unit in TIMEOUTS.findall(example.read_text())}
     *_, for_locks, for_keys = sorted(found)
     assert TIMEOUT_S_MAX + AFTER_WAIT_S < for_locks < WAIT_S_MAX + AFTER_WAIT_S < for_keys

@@ -30,7 +30,7 @@ def connect(soak, port):
     return socket.create_connection((host, int(number)), PATIENCE_S)
 
 
-def test_a_client_that_pipelines_and_hangs_up_is_no_error(tmp_path):
+def test_a_client_that_pipelines_and_disconnects_causes_no_node_error(tmp_path):
     with soaking(tmp_path, 1, is_secured=False) as soak, soak.client() as client:
         soak.node.child.send_signal(signal.SIGSTOP)  # So the client is gone before the first reply.
         with connect(soak, "rest") as connection:
@@ -41,7 +41,7 @@ def test_a_client_that_pipelines_and_hangs_up_is_no_error(tmp_path):
 
 
 @pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "secured"])
-def test_rough_connections_are_no_errors_and_leave_nothing_behind(tmp_path, is_secured):
+def test_misbehaving_connections_cause_no_node_errors_and_leak_nothing(tmp_path, is_secured):
     with soaking(tmp_path, 1, is_secured=is_secured) as soak:
         soak.send(600)
         assert soak.at_rest().errors == 0
@@ -49,7 +49,7 @@ def test_rough_connections_are_no_errors_and_leave_nothing_behind(tmp_path, is_s
 
 
 @pytest.mark.parametrize("workload", ["store", "lock"])
-def test_rough_callers_raise_no_alarm_about_a_sound_node(tmp_path, workload):
+def test_a_chaos_run_with_misbehaving_callers_passes_on_a_healthy_node(tmp_path, workload):
     options = ("--nodes", "1", "--time", "3", "--rate", "100", "--seed", "1", "--backups", "0")
     code, told = chaos(tmp_path / "run", *options, "--faults", "rough", "--workload", workload)
     assert code == 0, told
@@ -96,7 +96,7 @@ def test_a_failed_assertion_ends_its_connection_and_is_counted_on_every_port(tmp
 @pytest.mark.parametrize(
     "place", [*RETRIED, *(each for each in PLACES if each.endswith((".find", ".feed", ".receive", ".ended")))]
 )
-def test_a_failed_assertion_of_the_state_ends_the_node_also_beneath_a_request(tmp_path, place):
+def test_a_failed_assertion_in_the_state_machine_stops_the_node_even_within_a_request(tmp_path, place):
     with soaking(tmp_path, 1, is_secured=False) as soak:
         (tmp_path / place).write_text(OF_THE_STATE)
         call_until_closed(soak, PLACES.get(place, "rest"))

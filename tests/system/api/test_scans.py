@@ -28,7 +28,7 @@ def fill(client: Client, value: str) -> None:
         client.batch(commands)
 
 
-def test_any_node_gives_all_keys_in_order(start: Start) -> None:
+def test_a_scan_at_any_node_returns_all_keys_in_order(start: Start) -> None:
     nodes = cluster(start, 3)
     with Client([address(node) for node in nodes], timeout=60) as client:
         fill(client, "1")
@@ -40,7 +40,7 @@ def test_any_node_gives_all_keys_in_order(start: Start) -> None:
             assert list(client.keys(after="k/02998")) == ["k/02999", "l"]
 
 
-def test_one_state_while_others_write(start: Start) -> None:
+def test_a_snapshot_scan_sees_one_consistent_state_during_concurrent_writes(start: Start) -> None:
     """Whole rounds of writes, each with a number: whoever reads one state sees one number."""
     node = start("n1")
     with Client(address(node), timeout=60) as client:
@@ -64,7 +64,7 @@ def test_one_state_while_others_write(start: Start) -> None:
     assert len(set.union(*seen)) > 1, "nobody wrote meanwhile"
 
 
-def test_a_restart_ends_what_was_held_and_goes_on_with_what_was_not(start: Start) -> None:
+def test_a_node_restart_ends_a_snapshot_scan_but_not_a_plain_scan(start: Start) -> None:
     node = start("n1")
     with Client(address(node), timeout=60) as client:
         fill(client, "1")
@@ -79,7 +79,7 @@ def test_a_restart_ends_what_was_held_and_goes_on_with_what_was_not(start: Start
 
 
 @pytest.mark.parametrize(("groups", "ending"), [(1, "head"), (2, "head"), (1, "SIGTERM")])
-def test_an_export_that_ends_early_frees_its_state(start: Start, groups: int, ending: str) -> None:
+def test_an_export_that_ends_early_releases_its_snapshot(start: Start, groups: int, ending: str) -> None:
     rest = address(start("n1"))
     with (
         Client(rest, timeout=PATIENCE_S, retry=Retry(max_attempts=1)) as once,

@@ -25,7 +25,7 @@ def told(event: WatchEvent) -> tuple[str, str, str | bytes | None]:
     return event.kind, event.key, event.val
 
 
-def test_every_change_once_whatever_happens_to_the_nodes(start: Start) -> None:
+def test_a_watch_delivers_every_change_once_despite_node_failures(start: Start) -> None:
     nodes = cluster(start, 3)
     written: list[tuple[str, str, str | bytes | None]] = []
     with Client(rest(*nodes), timeout=30) as client, gathering(client, "k") as one, gathering(client, "k") as two:
@@ -56,7 +56,7 @@ def test_every_change_once_whatever_happens_to_the_nodes(start: Start) -> None:
                 assert [told(next(events)) for _ in range(80)] == written[71:151]
 
 
-def test_a_node_whose_history_begins_later_sends_the_watcher_to_one_that_has_it(start: Start, tmp_path: Path) -> None:
+def test_a_watch_moves_to_another_node_if_its_node_lacks_the_requested_history(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "dkv.toml"
     config.write_text("[raft_options]\ncheckpoint_entries = 20\nkeep_entries = 2\n")
     first = start("n1", "--config", str(config))
@@ -86,7 +86,7 @@ def test_a_node_whose_history_begins_later_sends_the_watcher_to_one_that_has_it(
         client.watch("k", token=token)
 
 
-def test_asynchronous_watch_sees_what_its_block_writes(start: Start) -> None:
+def test_an_async_watch_receives_the_writes_made_inside_its_with_block(start: Start) -> None:
     node = start("n1")
 
     async def use() -> list[tuple[str, str, str | bytes | None]]:
@@ -99,7 +99,7 @@ def test_asynchronous_watch_sees_what_its_block_writes(start: Start) -> None:
     assert asyncio.run(use()) == [("set", "a", "1"), ("set", "a2", "2"), ("expire", "a", None)]
 
 
-def test_the_command_prints_a_line_an_event_and_ends_quietly(start: Start) -> None:
+def test_dkv_watch_prints_one_line_per_event_and_exits_quietly(start: Start) -> None:
     node = start("n1")
     token = json.loads(first_line(node, command(node, "-o", "json"), signal.SIGINT, 130))["token"]
     assert first_line(node, command(node, "a"), signal.SIGINT, 130).startswith("set a ")

@@ -26,7 +26,7 @@ from tests.system.watching import command, gathering, rest
 pytestmark = pytest.mark.slow
 
 
-def test_watches_leave_a_leader_that_is_cut_off(testbed: Testbed) -> None:
+def test_watches_move_to_another_node_when_their_leader_is_cut_off(testbed: Testbed) -> None:
     testbed.up(3)
     leader, addresses = testbed.healthy(), testbed.addresses
     others = [address for address in addresses if address != leader.rest]
@@ -47,7 +47,7 @@ def test_watches_leave_a_leader_that_is_cut_off(testbed: Testbed) -> None:
         eventually(lambda: [[event.val for event in each] for each in heard], [["before", "behind"]] * 3)
 
 
-def test_a_node_that_is_removed_tells_its_watchers(start: Start) -> None:
+def test_a_removed_node_sends_an_end_event_to_its_watchers(start: Start) -> None:
     first, _, third = cluster(start, 3)
     with urlopen(f"http://{third.ready['rest']}/v1/watch", timeout=PATIENCE_S) as watch:
         with Client(rest(first), PATIENCE_S) as client:
@@ -56,7 +56,7 @@ def test_a_node_that_is_removed_tells_its_watchers(start: Start) -> None:
 
 
 @pytest.mark.parametrize("is_restored", [True, False], ids=["restored", "founded anew"])
-def test_a_watch_says_that_its_cluster_was_replaced(start: Start, tmp_path: Path, is_restored: bool) -> None:
+def test_a_watch_reports_that_its_cluster_was_replaced(start: Start, tmp_path: Path, is_restored: bool) -> None:
     node = start("n1")
     dkv("backup", tmp_path / "backup", "-n", node.ready["rest"])
     with command(node, "a") as child, Client(rest(node), PATIENCE_S) as client, client.watch("b") as events:
@@ -98,7 +98,9 @@ def example(page: str, language: str, word: str) -> str:
         ('client.delete_prefix("con")', {}),
     ],
 )
-def test_the_manual_s_copy_follows_every_kind_of_change(start: Start, change: str, copy: dict[str, str]) -> None:
+def test_the_mirror_example_of_the_manual_follows_every_kind_of_change(
+    start: Start, change: str, copy: dict[str, str]
+) -> None:
     node = start("n1")
     node.put("config/a/1", "1")
     node.put("config/b", "2")
@@ -119,7 +121,7 @@ class EmptyPage(BaseHTTPRequestHandler):
         """Nothing is printed."""
 
 
-def test_an_event_source_of_another_origin_outlasts_a_restart_and_an_election(start: Start, tmp_path: Path) -> None:
+def test_a_cross_origin_browser_event_source_survives_a_restart_and_an_election(start: Start, tmp_path: Path) -> None:
     """The script is the manual's. The page's node comes back alone, and has no majority for a while."""
     if (chromium := program()) is None:
         pytest.skip("There is no Chromium or Chrome on PATH, so no real EventSource was tried.")

@@ -53,7 +53,7 @@ def test_a_sharded_cluster_with_tokens_serves_across_a_cut_and_reports_it(testbe
     eventually(lambda: status().splitlines()[-1], verdict)
 
 
-def test_the_testbed_learns_which_nodes_get_no_leadership_back(testbed):
+def test_the_testbed_reports_the_nodes_of_a_cut_link_as_unstable_and_avoided(testbed):
     testbed.verb("up", "3", "-d", "--groups", "per-node")
 
     def unstable():
@@ -64,7 +64,7 @@ def test_the_testbed_learns_which_nodes_get_no_leadership_back(testbed):
     eventually(lambda: any(sample.avoided for sample in testbed.survey().samples.values()), True)
 
 
-def test_both_clients_write_and_lock_through_a_follower(start, monkeypatch):
+def test_both_clients_write_and_lock_through_a_follower_if_the_leader_is_unreachable(start, monkeypatch):
     nodes = cluster(start, 3, "--on-slow-leader", "stay")
     addresses = [node.ready["rest"] for node in nodes]
     leader_port = int(leading(nodes).ready["rest"].rpartition(":")[2])
@@ -112,7 +112,7 @@ def test_an_import_goes_on_when_its_packets_to_the_leader_are_dropped(start, mon
     assert importer.stored == 1500
 
 
-def test_a_short_timeout_is_enough_for_the_status_beside_a_frozen_node(start):
+def test_dkv_status_reports_a_frozen_node_even_with_a_short_timeout(start):
     nodes = cluster(start, 3)
     leader = leading(nodes)
     frozen = next(node for node in nodes if node is not leader)

@@ -61,7 +61,7 @@ def test_a_leader_whose_writes_time_out_on_its_link_is_replaced(testbed):
         assert client.leader()["id"] != slow.name
 
 
-def test_a_lone_write_and_its_retries_cause_no_election(testbed):
+def test_a_single_large_write_and_its_retries_on_a_slow_link_cause_no_election(testbed):
     testbed.up(3)
     testbed.verb("bandwidth", "all", "20kB/s")
     leader = testbed.healthy()
@@ -71,7 +71,7 @@ def test_a_lone_write_and_its_retries_cause_no_election(testbed):
     assert testbed.survey().term == leader.status.term
 
 
-def test_a_catch_up_of_more_than_the_send_queue_keeps_its_link(testbed, tmp_path):
+def test_a_catch_up_larger_than_the_send_queue_does_not_overflow_it(testbed, tmp_path):
     (tmp_path / "dkv.toml").write_text("[raft_options]\ncheckpoint_bytes = 200000000\n")
     testbed.verb("up", "3", "-d", "--node-command", shlex.join([*NODE_COMMAND, "--config", str(tmp_path / "dkv.toml")]))
     testbed.verb("kill", "n3")
@@ -82,7 +82,7 @@ def test_a_catch_up_of_more_than_the_send_queue_keeps_its_link(testbed, tmp_path
     assert not [path for path in testbed.run_dir.path.glob("nodes/*/stderr.log") if "send queue" in path.read_text()]
 
 
-def test_add_waits_while_the_join_makes_progress(testbed, monkeypatch):
+def test_add_waits_beyond_its_timeout_while_the_join_makes_progress(testbed, monkeypatch):
     monkeypatch.setattr(membership, "CHANGE_S", 2 * SHORT_S)
     testbed.up(1)
     said = []
@@ -112,7 +112,7 @@ def leave_by_dkv(testbed, name):
 
 
 @pytest.mark.parametrize("leave", [leave_by_testbed, leave_by_dkv])
-def test_leave_waits_for_a_moving_replica_which_blocks_no_read(testbed, monkeypatch, leave):
+def test_leave_waits_for_a_replica_to_move_and_reads_are_not_blocked_meanwhile(testbed, monkeypatch, leave):
     monkeypatch.setattr(membership, "CHANGE_S", SHORT_S)
     monkeypatch.setattr(commands, "CHANGE_TIMEOUT_S", SHORT_S)
     testbed.verb("up", "3", "-d", "--groups", "2", "--replicas", "2")

@@ -22,7 +22,7 @@ def speed_after_a_write(client, node):
     return node.ask("GET", "/status").json["speed"]
 
 
-def test_it_hands_over_says_why_and_stays_once_an_operator_has_chosen_it(start):
+def test_a_leader_with_a_slow_disk_hands_over_but_stays_if_an_operator_chooses_it(start):
     nodes = cluster(start, 3, "--fault-port", "0")
     slow = leading(nodes)
     slow_down_disk(slow)
@@ -38,7 +38,7 @@ def test_it_hands_over_says_why_and_stays_once_an_operator_has_chosen_it(start):
         assert leading(nodes) is slow
 
 
-def test_a_setting_makes_it_stay(start):
+def test_on_slow_leader_stay_keeps_a_leader_with_a_slow_disk(start):
     nodes = cluster(start, 3, "--fault-port", "0", "--on-slow-leader", "stay")
     slow = leading(nodes)
     slow_down_disk(slow)

@@ -74,7 +74,7 @@ def test_an_import_waits_for_a_slow_link(start):
     assert node.get("k") == VALUE
 
 
-def test_a_small_file_is_not_uploaded_to_a_follower(start):
+def test_an_import_sent_to_a_follower_is_redirected_before_its_data_is_uploaded(start):
     nodes = cluster(start, 3)
     leader = leading(nodes)
     uploaded = bytearray()
@@ -94,7 +94,7 @@ def test_an_export_waits_for_a_slow_link(start):
     assert json.loads(result.stdout) == json.loads(LINE)
 
 
-def test_a_small_export_outlasts_its_node(start):
+def test_a_small_export_completes_although_its_node_is_killed_after_the_first_item(start):
     node = start("n1")
     sets = [{"cmd": "set", "key": str(number), "val": "v" * 1000} for number in range(500)]
     assert node.settled("POST", "/", sets).status == 200
@@ -106,7 +106,7 @@ def test_a_small_export_outlasts_its_node(start):
 
 
 @pytest.mark.parametrize("command", ["import", "export"])
-def test_a_given_timeout_ends_a_transfer_that_makes_progress(start, command):
+def test_an_explicit_timeout_ends_a_slow_transfer_even_if_it_makes_progress(start, command):
     node = start("n1")
     node.put("k", VALUE)
     with slow_link(node, "down") as address:
@@ -114,7 +114,7 @@ def test_a_given_timeout_ends_a_transfer_that_makes_progress(start, command):
 
 
 @pytest.mark.parametrize(("command", "direction"), [("import", "up"), ("export", "down")])
-def test_a_small_file_may_take_longer_than_the_given_timeout(start, command, direction):
+def test_an_import_or_export_of_many_small_values_may_take_longer_than_its_timeout(start, command, direction):
     node = start("n1")
     if command == "export":
         assert dkv(node.ready["rest"], "import", lines=SMALL_FILE).returncode == 0
@@ -124,7 +124,7 @@ def test_a_small_file_may_take_longer_than_the_given_timeout(start, command, dir
     assert len(dkv(node.ready["rest"], "export").stdout.splitlines()) == 900
 
 
-def test_a_small_file_is_known_not_to_be_stored_if_no_node_runs(start):
+def test_an_import_exits_as_unreachable_instead_of_unknown_if_no_node_runs(start):
     node = start("n1")
     node.end(signal.SIGKILL)
     result = dkv(node.ready["rest"], "import", lines=SMALL_FILE)

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 FILES = ("manifest.json", "plan.json", "operations.jsonl", "history.jsonl", "faults.jsonl", "nodes.jsonl")
 
 
-def test_a_short_run_is_valid_and_is_done_again(tmp_path: Path) -> None:
+def test_a_short_run_is_valid_and_its_replay_has_the_same_plan_and_operations(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "8", "--seed", "7", "--faults", "kill,partition", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options)
     assert (code, told["validity"]) == (0, "valid"), told
@@ -35,7 +35,7 @@ def test_a_short_run_is_valid_and_is_done_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.plain
-def test_a_broken_node_is_found_while_the_run_goes_on(tmp_path: Path) -> None:
+def test_a_buggy_node_is_detected_before_the_planned_end_of_the_run(tmp_path: Path) -> None:
     (tmp_path / "node.py").write_text(FORGETFUL)
     node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
     options = ("--nodes", "3", "--time", "40", "--seed", "2", "--faults", "none", "--network", "hook")
@@ -50,7 +50,9 @@ def test_a_broken_node_is_found_while_the_run_goes_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.real_starts
-def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number: signal.Signals) -> None:
+def test_a_run_that_is_ended_by_a_signal_gives_no_verdict_and_leaves_no_processes(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     """SIGTERM comes as to a shell's background job, which ignores SIGINT and is not on a processor just then."""
     command = [sys.executable, "-m", "dkv_harness", "chaos", "--nodes", "3", "--time", "60", "--network", "hook"]
     if number is signal.SIGTERM:
@@ -72,7 +74,7 @@ def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number
     assert not [line for line in words if any(str(tmp_path) in word for word in line)]
 
 
-def test_the_default_clients_meet_slow_nodes(tmp_path: Path) -> None:
+def test_a_run_with_slow_cpu_faults_records_the_answering_node_of_each_success(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "5", "--seed", "1", "--rate", "60", "--backups", "0", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options, "--faults", "slow-cpu", "--every", "2s", "--workload", "client")
     assert (code, told["validity"]) == (0, "valid"), told

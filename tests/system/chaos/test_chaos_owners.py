@@ -23,7 +23,7 @@ main()
 """
 
 
-def test_a_sound_node_and_its_backup_keep_the_promises(tmp_path: Path) -> None:
+def test_a_healthy_node_and_its_backup_pass_the_checks_of_all_guarantees(tmp_path: Path) -> None:
     code, told = chaos(tmp_path / "run", *OPTIONS, "--seed", "3", "--time", "8", "--tokens", "--backups", "1")
     assert code == 0, told["sentence"]
     counts = told["statistics"]["covered"]["promises"]
@@ -33,7 +33,7 @@ def test_a_sound_node_and_its_backup_keep_the_promises(tmp_path: Path) -> None:
 
 
 @pytest.mark.plain
-def test_a_broken_promise_is_named_with_the_last_operations_and_is_replayed(tmp_path: Path) -> None:
+def test_a_broken_guarantee_is_reported_with_the_last_operations_and_can_be_replayed(tmp_path: Path) -> None:
     (tmp_path / "node.py").write_text(RENEWS_NOTHING)
     node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
     first = chaos(tmp_path / "run", *OPTIONS, "--seed", "1", "--time", "60", "--node-command", node)

@@ -52,13 +52,13 @@ def violations(tmp_path, source, *options):
 
 
 @pytest.mark.parametrize(("groups", "start"), [(1, "at index"), (2, "in group 2, at index")])
-def test_extra_voter_is_a_violation(tmp_path, groups, start):
+def test_a_node_that_lists_an_extra_voter_is_a_violation(tmp_path, groups, start):
     found = violations(tmp_path, EXTRA_VOTER.format(group=groups), "--groups", str(groups))
     assert found["equal voters"]["sentence"].startswith(start)
     assert "names the voters n1, n2, n3, n4, but" in found["equal voters"]["sentence"]
 
 
 @pytest.mark.parametrize("options", [(), ("--groups", "2", "--production")], ids=["plain", "sharded production"])
-def test_different_digests_name_the_key(tmp_path, options):
+def test_a_violation_for_differing_digests_names_the_key_that_differs(tmp_path, options):
     check = violations(tmp_path, OWN_VALUE, "--workload", "set", *options)["committed prefix"]
     assert check.get("key", "").endswith("}stray"), check["sentence"]

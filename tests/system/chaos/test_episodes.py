@@ -37,7 +37,7 @@ def verdict_of(path, steps, node_command=None):
     return execute((plan.with_episodes(drawn, episodes), operations), path, setting)
 
 
-def test_sound_nodes_serve_after_a_missed_replacement_and_an_interrupted_election(tmp_path):
+def test_healthy_nodes_serve_after_a_missed_replacement_and_an_interrupted_election(tmp_path):
     steps = (
         ISOLATE_A_FOLLOWER,
         Step(number=2, episode=1, activity=Activity.REPLACEMENT, faults=(NodeFault.KILLED,)),
@@ -65,7 +65,7 @@ def test_wrong_voters_after_a_snapshot_are_a_violation(tmp_path):
     assert "names the voters" in verdict.sentence
 
 
-def test_small_limits_take_real_nodes_through_a_catch_up_in_several_appends(tmp_path):
+def test_small_limits_make_real_nodes_catch_up_in_several_appends(tmp_path):
     steps = (
         Step(number=1, episode=1, keeps_leader=False, requests=12),
         Step(number=2, episode=1, activity=Activity.REQUESTS, obstacle=Obstacle.CUT, requests=12),
@@ -79,7 +79,7 @@ def test_small_limits_take_real_nodes_through_a_catch_up_in_several_appends(tmp_
     assert states["retried snapshot transfer"]
 
 
-def test_nodes_of_0_14_get_no_setting_that_they_would_refuse(tmp_path, capsys):
+def test_nodes_of_version_0_14_are_not_given_settings_that_they_would_refuse(tmp_path, capsys):
     folder = unpacked("0.14.0", tmp_path)
     command = shlex.join(["env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "dkv", "serve"])
     verdict = verdict_of(tmp_path / "run", (ISOLATE_A_FOLLOWER,), command)

@@ -45,7 +45,9 @@ def test_a_cluster_with_tokens_gets_its_journals_and_its_groups_under_load(tmp_p
 
 
 @pytest.mark.parametrize("scenario", ["restore --tls --tokens", "recover --groups 3"])
-def test_a_new_cluster_has_the_data_and_never_mixes_with_the_old_one(tmp_path: Path, scenario: str) -> None:
+def test_a_restored_or_recovered_cluster_has_the_data_and_never_mixes_with_the_old_one(
+    tmp_path: Path, scenario: str
+) -> None:
     checks = valid(tmp_path / "run", *scenario.split())
     assert checks["saved state"]["writes_before"] > 0
     assert checks["saved state at every node"]["keys"] > 0

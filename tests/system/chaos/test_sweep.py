@@ -26,7 +26,7 @@ def sweep(path: Path, *options: str) -> tuple[int, dict[str, Any]]:
 
 
 @pytest.mark.parametrize("flush", ["0", "2ms"], ids=["quick disk", "commits in a thread"])
-def test_a_node_that_dies_in_the_midst_of_it_forgets_nothing(tmp_path: Path, flush: str) -> None:
+def test_a_node_that_crashes_during_a_write_loses_no_acknowledged_data(tmp_path: Path, flush: str) -> None:
     crashes = ("fsync@3/leader/power", "append.after_commit@1/follower/kill")
     code, told = sweep(tmp_path / "run", "--only", crashes[0], "--only", crashes[1], "--flush", flush)
     assert (code, told["validity"]) == (0, "valid"), told
@@ -39,7 +39,7 @@ def test_a_node_that_dies_in_the_midst_of_it_forgets_nothing(tmp_path: Path, flu
 
 
 @pytest.mark.plain
-def test_a_node_that_promises_too_early_is_found(tmp_path: Path) -> None:
+def test_a_node_that_acknowledges_before_its_fsync_is_detected(tmp_path: Path) -> None:
     node = shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", "no-fsync-before-ack", "serve"])
     crash = "append.before_commit@1/follower/power"
     code, told = sweep(tmp_path / "run", "--only", crash, "--node-command", node)

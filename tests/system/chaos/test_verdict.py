@@ -123,7 +123,7 @@ VIOLATIONS: dict[str, tuple[Kind, Record]] = {
 }
 
 
-def test_a_healthy_record() -> None:
+def test_a_healthy_history_has_no_violations_and_its_operations_are_counted() -> None:
     verdict = judge(record(HEALTHY))
     assert verdict.violations == ()
     assert (verdict.acknowledged, verdict.refused, verdict.unknown, verdict.reads) == (5, 1, 2, 4)
@@ -136,11 +136,11 @@ def test_a_recorder_that_was_stopped_leaves_unknown_outcomes() -> None:
 
 
 @pytest.mark.parametrize(("kind", "damaged"), VIOLATIONS.values(), ids=VIOLATIONS)
-def test_each_violation_is_found(kind: Kind, damaged: Record) -> None:
+def test_each_seeded_violation_is_detected(kind: Kind, damaged: Record) -> None:
     assert kind in {violation.kind for violation in judge(damaged).violations}, str(judge(damaged))
 
 
-def test_every_kind_is_seeded() -> None:
+def test_every_kind_of_violation_has_a_seeded_example() -> None:
     assert {kind for kind, _ in VIOLATIONS.values()} == set(Kind)
 
 
@@ -162,5 +162,7 @@ def test_every_kind_is_seeded() -> None:
         ),
     ],
 )
-def test_what_the_files_tell(find: Callable[[Sequence[str]], list[str]], harmless: str, harmful: str) -> None:
+def test_logged_errors_and_unexpected_node_exits_are_found_among_harmless_lines(
+    find: Callable[[Sequence[str]], list[str]], harmless: str, harmful: str
+) -> None:
     assert find([harmless, harmful]) == [harmful]

@@ -58,7 +58,7 @@ def test_a_cluster_without_an_application_has_no_proxy(tmp_path) -> None:
     wait(lambda: not proxy.is_running())
 
 
-def test_status_shows_the_faults_and_heal_names_those_without_traffic(testbed: Testbed) -> None:
+def test_status_shows_application_faults_and_heal_warns_of_those_that_met_no_traffic(testbed: Testbed) -> None:
     address = address_of(testbed, "web")
     address_of(testbed, "idle")
     testbed.verb("app-reset", "web", "leader")
@@ -74,7 +74,9 @@ def test_status_shows_the_faults_and_heal_names_those_without_traffic(testbed: T
 
 
 @pytest.mark.parametrize("is_started_again", [False, True])
-def test_a_fault_that_is_lost_with_the_proxy_is_reported(testbed: Testbed, is_started_again: bool) -> None:
+def test_an_application_fault_that_is_lost_when_the_proxy_dies_is_reported(
+    testbed: Testbed, is_started_again: bool
+) -> None:
     port = int(address_of(testbed, "web").rpartition(":")[2])
     testbed.verb("app-cut", "web")
     before = faults(testbed)
@@ -88,7 +90,7 @@ def test_a_fault_that_is_lost_with_the_proxy_is_reported(testbed: Testbed, is_st
     assert faults(testbed) == []
 
 
-def test_a_delay_replaces_the_last_one_and_a_load_test_restores_it(testbed: Testbed) -> None:
+def test_an_application_delay_replaces_the_previous_one_and_is_restored_after_a_load_test(testbed: Testbed) -> None:
     address_of(testbed, "web")
     for delay in ("50ms", "20ms"):
         testbed.verb("app-slow", "web", delay)
@@ -101,7 +103,7 @@ def test_a_delay_replaces_the_last_one_and_a_load_test_restores_it(testbed: Test
     assert faults(testbed) == before
 
 
-def test_a_cut_of_the_shops_link_misses_its_stall_requirement(testbed: Testbed, tmp_path) -> None:
+def test_cutting_the_example_shops_link_makes_it_miss_its_stall_requirement(testbed: Testbed, tmp_path) -> None:
     def listens() -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
@@ -120,7 +122,7 @@ def test_a_cut_of_the_shops_link_misses_its_stall_requirement(testbed: Testbed, 
     assert faults(testbed) == []
 
 
-def test_other_systems_are_refused(dkv_cluster, tmp_path) -> None:
+def test_application_faults_are_refused_for_systems_other_than_dkv(dkv_cluster, tmp_path) -> None:
     cluster = dkv_cluster(n=1, system="pysyncobj")
     with pytest.raises(UsageError, match="only to dkv"):
         cluster.application("web")

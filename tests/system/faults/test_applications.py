@@ -63,7 +63,7 @@ def faults(cluster):
     return partitions.current_faults(cluster.cluster.run_dir).sentences()
 
 
-def test_a_cut_holds_a_write_back_while_others_go_on(cluster, web, direct):
+def test_cutting_an_application_blocks_its_write_while_direct_clients_still_work(cluster, web, direct):
     with client_of(cluster, [web.address(follower(cluster))]) as client, ThreadPoolExecutor() as threads:
         client.set("cut", "before")
         with web.cut() as nodes:
@@ -93,7 +93,7 @@ def test_a_reset_fails_requests_at_the_selected_node_only(cluster, web):
 
 
 @pytest.mark.asyncio
-async def test_writes_whose_replies_are_lost_count_once(cluster, web, direct):
+async def test_writes_whose_replies_are_lost_are_applied_once(cluster, web, direct):
     keys = [f"lost/{number}" for number in range(8)]
     async with client_of(cluster, [web.address(follower(cluster))], AsyncClient) as client:
         async with web.lose_replies():
@@ -151,7 +151,7 @@ def test_a_watch_at_a_frozen_node_reports_trouble_until_it_resumes(cluster, web)
 
 
 @plain_only
-def test_a_fault_without_traffic_warns_and_is_in_the_report(cluster):
+def test_a_fault_that_meets_no_traffic_causes_a_warning_and_is_marked_in_the_report(cluster):
     warns = pytest.warns(UserWarning, match="app-cut DID NOT FIRE")
     with warns as caught, cluster.application("idle").cut("follower"), cluster.client(PATIENCE_S) as client:
         client.set("recorded", "v")
@@ -162,7 +162,7 @@ def test_a_fault_without_traffic_warns_and_is_in_the_report(cluster):
 
 
 @plain_only
-def test_heal_ends_an_open_block(cluster, web):
+def test_heal_ends_a_fault_whose_with_block_is_still_open(cluster, web):
     with ThreadPoolExecutor() as threads, web.cut():
         request = threads.submit(get, cluster, web.addresses[0], "/livez")
         with pytest.raises(Unanswered):
@@ -173,13 +173,13 @@ def test_heal_ends_an_open_block(cluster, web):
 
 
 @plain_only
-def test_wrong_arguments_are_refused(cluster, web):
+def test_an_invalid_application_name_node_or_delay_is_refused(cluster, web):
     for call in (lambda: cluster.application("a b"), lambda: web.address("n99"), lambda: web.slow(delay_s=0)):
         with pytest.raises(UsageError):
             call()
 
 
-def test_no_connection_goes_around_through_a_join_a_leave_and_a_restart(cluster, web):
+def test_no_connection_bypasses_the_proxy_during_a_join_a_leave_and_a_restart(cluster, web):
     first = follower(cluster)
     run_dir = cluster.cluster.run_dir
     credentials = {"DKV_TLS_CA": str(cluster.ca), "DKV_TOKEN_FILE": str(run_dir.root_token)} if cluster.ca else {}

@@ -31,7 +31,7 @@ def quickest_ms(testbed, address, **command):
     return 1000 * min(timeit.repeat(ask, number=1, repeat=3))
 
 
-def test_conditions_outlast_faults_and_reach_nodes_that_join_or_restart(testbed):
+def test_configured_delays_outlast_faults_and_apply_to_nodes_that_join_or_restart(testbed):
     def forwarded_set_ms():
         leader = testbed.healthy()
         follower = [address for address in testbed.addresses if address != leader.rest][-1]
@@ -53,7 +53,7 @@ def test_conditions_outlast_faults_and_reach_nodes_that_join_or_restart(testbed)
     assert status["links"] == {"cut": [], "shaped": []}
 
 
-def test_the_fixture_takes_the_conditions_and_keeps_them_in_its_run(dkv_cluster):
+def test_the_fixture_applies_production_and_flush_options_and_saves_them_in_the_manifest(dkv_cluster):
     cluster = dkv_cluster(n=1, production=True, flush_s=0.02)
     with cluster.client() as client:
         assert min(timeit.repeat(lambda: client.set("colour", "green"), number=1, repeat=3)) >= 0.019
@@ -62,7 +62,7 @@ def test_the_fixture_takes_the_conditions_and_keeps_them_in_its_run(dkv_cluster)
 
 
 @pytest.mark.parametrize("call", ["fsync", "fdatasync"])
-def test_any_program_gets_slow_flushes_and_their_true_results(call):
+def test_slow_flushes_delay_the_fsync_of_any_program_and_preserve_its_errors(call):
     if obstacle := slow_flushes.obstacle():
         pytest.skip(obstacle)
     program = (
@@ -90,7 +90,7 @@ def test_bench_delays_all_systems_or_says_why_it_cannot(tmp_path):
     assert "conditions: round trip 20 ms, flush 10 ms" in (tmp_path / "summary.md").read_text()
 
 
-def test_production_keeps_the_users_own_setting(testbed):
+def test_the_production_option_does_not_override_a_setting_in_the_node_command(testbed):
     command = shlex.join([sys.executable, "-m", "dkv", "serve", "--state-bytes-max", "64MiB"])
     testbed.verb("up", "1", "-d", "--production", "--node-command", command)
     config = testbed.healthy().status.config

@@ -27,7 +27,7 @@ main()
 """
 
 
-def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_anew(testbed: Testbed) -> None:
+def test_a_node_damaged_with_corrupt_waits_for_a_majority_and_rejoins_with_a_new_identity(testbed: Testbed) -> None:
     harness = Harness(testbed.run_dir.path)
     testbed.up(3)
     former = harness.node("n3")["identity"]
@@ -53,7 +53,9 @@ def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_a
     assert mended["identity"] != former
 
 
-def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mended(dkv_cluster: MakeCluster) -> None:
+def test_fixture_faults_damage_only_a_minority_and_a_corrupt_block_waits_for_the_repair(
+    dkv_cluster: MakeCluster,
+) -> None:
     cluster = dkv_cluster(n=3, faults="flip-bit", seed=1, time_s=3, port_offset=4300)
     eventually(lambda: cluster.tormented, False)
     with pytest.raises(UsageError, match="no kind of damage is called 'melt'"):
@@ -75,7 +77,7 @@ def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mend
     assert "n1: deleted journal" in faults
 
 
-def test_a_run_with_damage_is_valid(tmp_path: Path) -> None:
+def test_a_chaos_run_with_damaged_files_is_valid(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "6", "--seed", "1", "--faults", "damaged-election", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options)
     assert (code, told["validity"]) == (0, "valid"), told
@@ -84,7 +86,7 @@ def test_a_run_with_damage_is_valid(tmp_path: Path) -> None:
     assert "it starts first" in first["detail"]
 
 
-def test_a_report_of_damage_that_nobody_did_is_a_violation(tmp_path: Path) -> None:
+def test_reported_damage_that_the_testbed_did_not_inject_is_a_violation(tmp_path: Path) -> None:
     (tmp_path / "node.py").write_text(SELF_ACCUSING)
     node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
     options = ("--nodes", "1", "--time", "30", "--faults", "none", "--network", "hook", "--node-command", node)

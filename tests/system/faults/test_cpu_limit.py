@@ -83,7 +83,7 @@ def test_a_busy_node_is_throttled_and_never_shown_as_paused_or_faulty(testbed):
     assert testbed.cluster.operator.throttled() == {"n1": 0.5}
 
 
-def test_a_pause_lasts_and_the_limit_holds_after_it(testbed):
+def test_the_cpu_limiter_does_not_resume_a_paused_node_and_still_limits_it_afterwards(testbed):
     process = up_busy(testbed, 0.2)
     for _ in range(3):
         testbed.cluster.operator.pause(["n1"])
@@ -104,14 +104,14 @@ def test_a_killed_supervisor_leaves_no_stopped_node(testbed):
     wait_until(lambda: testbed.run_dir.supervisor_pid() is None)
 
 
-def test_nodes_that_join_or_restart_are_limited(testbed):
+def test_the_cpu_limit_applies_to_nodes_that_join_or_restart(testbed):
     testbed.verb("up", "2", "-d", "--production", "--cpu", "0.3")
     testbed.verb("add")
     testbed.verb("restart", "n2")
     wait_until(lambda: facts(testbed, "cpu_limit") == [0.3] * 3)
 
 
-def test_a_stopped_cluster_keeps_its_limit_until_cpu_0(testbed):
+def test_a_cluster_keeps_its_cpu_limit_across_down_and_up_until_it_is_set_to_zero(testbed):
     testbed.verb("up", "1", "-d", "--cpu", "80m")
     testbed.down()
     assert "CPU limit 0.08" in testbed.verb("up", "-d")

@@ -66,7 +66,9 @@ PARAMETERS = {
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("adapter", [Appending, Idle])
-async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapter], tmp_path: Path) -> None:
+async def test_a_disk_fault_counts_as_fired_only_if_it_affected_the_programs_io(
+    adapter: type[Adapter], tmp_path: Path
+) -> None:
     target = build(ClusterSpec(system=adapter, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     clock, records = asyncio.get_running_loop().time, list[FaultRecord]()
     world = target.world(clock)
@@ -93,7 +95,7 @@ async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapte
 
 
 @pytest.mark.asyncio
-async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> None:
+async def test_a_failure_of_the_testbeds_file_system_is_not_blamed_on_the_node(tmp_path: Path) -> None:
     target = build(ClusterSpec(system=Idle, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     await target.system.start()
     try:
@@ -118,7 +120,7 @@ class Choosy(Idle):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_gets_its_files_back_keeps_its_disk(tmp_path: Path) -> None:
+async def test_a_node_whose_files_are_replaced_stays_on_its_fault_injecting_file_system(tmp_path: Path) -> None:
     target = build(ClusterSpec(system=Choosy, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     system, lives = target.system, tmp_path / "nodes/n1/lives"
 
@@ -161,7 +163,7 @@ class Lazy(Idle):
 
 
 @pytest.mark.parametrize(("writeback_s", "stays"), [(None, True), (math.inf, False)])
-def test_an_adapter_may_rely_on_writeback(
+def test_unflushed_data_survives_a_power_loss_only_after_the_writeback_time(
     dkv_cluster: MakeCluster, tmp_path: Path, writeback_s: float | None, stays: bool
 ) -> None:
     cluster = dkv_cluster(n=1, system=Lazy, fuse=True, writeback_s=writeback_s, port_offset=int(PORT_OFFSET))
@@ -169,7 +171,9 @@ def test_an_adapter_may_rely_on_writeback(
         assert [file.read_text() for file in tmp_path.rglob("data/file")] == ["one\n"] * stays
 
 
-def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_faults_all_mounts_no_fuse_file_system_unless_fuse_is_requested(
+    dkv_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster = dkv_cluster(n=1, system=Idle, faults="all", port_offset=int(PORT_OFFSET))
     assert not [*tmp_path.rglob(mounts.LOG)]
     with pytest.raises(UsageError, match="fuse=True"):
@@ -177,7 +181,9 @@ def test_all_mounts_nothing(dkv_cluster: MakeCluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_rolled", [False, True])
-def test_a_node_restarts_inside_a_block_with_a_full_disk(dkv_cluster: MakeCluster, is_rolled: bool) -> None:
+def test_a_full_disk_stays_full_when_its_node_restarts_inside_the_with_block(
+    dkv_cluster: MakeCluster, is_rolled: bool
+) -> None:
     cluster = dkv_cluster(n=3, fuse=True, port_offset=int(PORT_OFFSET))
     run_dir = cluster.cluster.run_dir
 

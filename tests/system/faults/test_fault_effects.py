@@ -177,7 +177,7 @@ def probes(cluster):
     return [record for record in map(json.loads, lines) if record["phase"] == "probe"]
 
 
-def test_every_fault_is_measured():
+def test_every_fault_command_has_a_test_that_measures_its_effect():
     faults = (*commands.PROCESSES, *commands.FAULTS)
     cures = {fault.ended_by[0] for fault in faults if fault.ended_by}
     with_own_tests = {"roll", "power-loss"}
@@ -185,7 +185,7 @@ def test_every_fault_is_measured():
 
 
 @pytest.mark.parametrize("name", offered(Interface.FIXTURE))
-def test_a_block_has_its_effect(cluster, name):
+def test_each_fault_has_its_measurable_effect_as_a_with_block(cluster, name):
     measure, _, keywords = EFFECTS[name]
     earlier = len(probes(cluster))
     measure(cluster, lambda *nodes: getattr(cluster, name.replace("-", "_"))(*nodes, **keywords))
@@ -194,7 +194,7 @@ def test_a_block_has_its_effect(cluster, name):
 
 
 @pytest.mark.parametrize("name", offered(Interface.EVENT))
-def test_a_command_has_its_effect(cluster, name):
+def test_each_fault_has_its_measurable_effect_as_a_command(cluster, name):
     measure, value, _ = EFFECTS[name]
 
     @contextmanager
@@ -232,7 +232,7 @@ def test_link_faults_act_on_forwarded_writes(cluster):
     eventually(lambda: ask(cluster, node, "POST", "/", body).status, 200)
 
 
-def test_all_links_are_slow_beside_a_dead_node(cluster):
+def test_slowing_all_links_works_while_a_node_is_dead(cluster):
     with cluster.kill("follower"), cluster.slow("all", delay_s=0.1):
         assert write_s(cluster) > 0.19
 
@@ -256,7 +256,7 @@ def test_an_isolated_leader_stays_isolated_while_it_is_replaced(cluster):
         cluster.address(old)
 
 
-def test_a_join_keeps_an_isolation_and_a_removal_avoids_it(cluster):
+def test_an_isolation_survives_a_join_and_an_isolated_leader_can_be_removed(cluster):
     node = follower(cluster)
     command(cluster, f"isolate {node}")
     command(cluster, "add")

@@ -129,7 +129,7 @@ def test_a_leader_that_is_cut_off_neither_leads_nor_answers_and_follows_after_th
     eventually(lambda: level(victims), True)
 
 
-def test_clocks_that_lie_break_no_linearizable_read(victims: dict[str, Victim]) -> None:
+def test_wrong_clocks_break_no_linearizable_read(victims: dict[str, Victim]) -> None:
     leader = leading(victims.values())
     follower = next(node for node in victims.values() if node is not leader)
     follower.faults("PUT", "/faults/clock", {"monotonic": {"rate": 3.0}, "wall": {"jump_s": -3600}})
@@ -146,7 +146,7 @@ def test_clocks_that_lie_break_no_linearizable_read(victims: dict[str, Victim]) 
     eventually(lambda: level(victims), True)
 
 
-def test_wall_clocks_that_are_set_end_no_time_to_live_and_forget_no_id(victims: dict[str, Victim]) -> None:
+def test_wall_clock_jumps_expire_no_key_early_and_drop_no_request_id(victims: dict[str, Victim]) -> None:
     def write(**command: Any) -> Any:
         reply = leading(victims.values()).settled("POST", "/", {"cmd": "set", "val": "1", **command})
         assert reply.status == 200, reply.json
@@ -167,7 +167,7 @@ def test_wall_clocks_that_are_set_end_no_time_to_live_and_forget_no_id(victims: 
     eventually(lambda: level(victims), True)
 
 
-def test_the_fault_port_answers_while_a_node_waits_to_be_let_in(tmp_path: Path) -> None:
+def test_the_fault_port_answers_while_a_node_is_waiting_to_join(tmp_path: Path) -> None:
     node = Victim(tmp_path, "n1", "--join", "127.0.0.1:1")
     try:
         assert node.faults("GET")["links"] == {}
@@ -179,7 +179,7 @@ def test_the_fault_port_answers_while_a_node_waits_to_be_let_in(tmp_path: Path) 
         node.close()
 
 
-def test_messages_that_are_lost_doubled_and_overtaken_harm_nobody(victims: dict[str, Victim]) -> None:
+def test_the_cluster_tolerates_lost_duplicated_and_reordered_messages(victims: dict[str, Victim]) -> None:
     shape = {"delay_s": 0.002, "jitter_s": 0.01, "loss": 0.1, "duplicate": 0.2, "reorder": 0.3}
     for node in victims.values():
         rules = {name: {"send": shape} for name in victims if name != node.name}
@@ -196,7 +196,7 @@ def test_messages_that_are_lost_doubled_and_overtaken_harm_nobody(victims: dict[
     eventually(lambda: level(victims), True)
 
 
-def test_the_last_of_three_says_that_nobody_leads(victims: dict[str, Victim]) -> None:
+def test_the_only_survivor_of_three_nodes_reports_that_it_has_no_leader(victims: dict[str, Victim]) -> None:
     leader = leading(victims.values())
     survivor, other = (node for node in victims.values() if node is not leader)
     for node in (leader, other):
@@ -211,7 +211,7 @@ def test_the_last_of_three_says_that_nobody_leads(victims: dict[str, Victim]) ->
     assert [trouble["code"] for trouble in survivor.ask("GET", "/status").json["troubles"]] == ["no_leader"]
 
 
-def test_a_leader_whose_disk_is_nearly_full_hands_over_and_deletes_go_on(
+def test_a_leader_with_a_nearly_full_disk_transfers_leadership_and_deletes_still_work(
     victims: dict[str, Victim], tmp_path: Path
 ) -> None:
     put(victims["n1"], "a", "1")

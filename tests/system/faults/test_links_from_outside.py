@@ -33,7 +33,7 @@ def _with_relay() -> None:
 
 
 @pytest.mark.usefixtures("_with_relay")
-def test_a_test_cuts_and_slows_the_links_of_any_system(dkv_cluster: MakeCluster) -> None:
+def test_the_fixture_cuts_and_slows_the_links_of_any_system_with_the_kernel_network(dkv_cluster: MakeCluster) -> None:
     if loopback.way() != "enter":
         with pytest.raises(Refused, match="unshare -r pytest"):
             dkv_cluster(network="kernel", **OPTIONS)
@@ -66,7 +66,7 @@ def read_at_n2(cluster, timeout_s: float) -> str | None:
     return asyncio.run(read())
 
 
-def test_without_that_network_the_refusal_names_it(dkv_cluster: MakeCluster) -> None:
+def test_link_faults_without_the_kernel_network_are_refused_with_the_option_to_use(dkv_cluster: MakeCluster) -> None:
     with pytest.raises(UsageError, match='network="kernel" was not given'):
         dkv_cluster(faults="partition", **OPTIONS | {"n": 3})
     with pytest.raises(UsageError, match='network="kernel"'), dkv_cluster(**OPTIONS).cut("n2"):
@@ -74,7 +74,7 @@ def test_without_that_network_the_refusal_names_it(dkv_cluster: MakeCluster) -> 
 
 
 @pytest.mark.usefixtures("_with_relay")
-def test_dkv_keeps_its_promises_while_its_answers_are_lost(tmp_path: Path) -> None:
+def test_a_chaos_run_is_valid_while_replies_to_clients_are_dropped(tmp_path: Path) -> None:
     options = ("--nodes", "1", "--time", "8", "--rate", "60", "--seed", "3", "--workload", "write")
     code, told = chaos(tmp_path / "run", *options, "--faults", "drop-replies")
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]

@@ -58,7 +58,7 @@ def test_faults_are_shown_until_they_end(testbed: Testbed) -> None:
     assert listed() == set()
 
 
-def test_the_faults_of_a_silent_node_are_shown_and_kept(testbed: Testbed) -> None:
+def test_the_faults_of_an_unresponsive_node_are_still_listed_and_kept(testbed: Testbed) -> None:
     def listed() -> set[str]:
         return {fault.name for fault in partitions.current_faults(testbed.run_dir).active()}
 

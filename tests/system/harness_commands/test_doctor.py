@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.root]
 TIMEOUT_S = 280.0
 
 
-def test_every_kind_can_be_had_here() -> None:
+def test_doctor_reports_which_fault_kinds_are_available_on_this_machine() -> None:
     command = [sys.executable, "-m", "dkv_harness", "-o", "json", "doctor", "--port-offset", "4700"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.stdout, done.stderr

@@ -43,7 +43,7 @@ def process(run_dir, name):
     return next(node for node in ask(run_dir, "state")["nodes"] if node["name"] == name)
 
 
-def test_commands_go_on_after_removals_by_a_client(harness):
+def test_testbed_commands_skip_nodes_that_a_client_has_removed(harness):
     run_dir = up(harness, 4)
     with Client([run_dir.load().node("n1").rest], 30) as client:
         client.set("colour", "green")
@@ -68,7 +68,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
         assert client.get("colour") == "green"
 
 
-def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
+def test_signals_and_limits_reach_a_node_that_is_started_by_a_wrapper_script(harness, tmp_path):
     script = tmp_path / "node.sh"
     script.write_text(f'{shlex.quote(sys.executable)} -m dkv serve "$@"\nc=$?\necho "exit code $c" >&2\nexit $c\n')
     run_dir = up(harness, 1, "--node-command", f"sh {script}", "--cpu", "0.1")
@@ -100,7 +100,7 @@ def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     eventually(lambda: not harness.processes(), True)
 
 
-def test_commands_say_what_is_left_to_do(harness):
+def test_commands_report_nodes_that_needed_no_change_and_suggest_the_next_step(harness):
     up(harness, 3)
     assert "all nodes are already running" in harness.run("start", "all").err
     assert "no node is paused" in harness.run("resume", "all").err
@@ -120,7 +120,7 @@ def test_commands_say_what_is_left_to_do(harness):
     assert "run `dkv-harness resume n1,n2`" in harness.run("heal").err
 
 
-def test_join_and_roles(harness):
+def test_join_adds_nodes_and_transfer_and_remove_accept_roles_as_targets(harness):
     run_dir = up(harness, 1)
     assert "added n2" in run(harness, "join")
     assert "leadership to n2" in run(harness, "transfer", "any")

@@ -59,14 +59,16 @@ def python(*arguments: str, cwd: Path = ROOT) -> str:
     return done.stdout + done.stderr
 
 
-def test_linux_is_hidden() -> None:
+def test_linux_only_features_are_unavailable_in_the_portability_tests() -> None:
     asked = "has_networks(), has_timers(), shares_bound_ports(), parent_death_signal(), open_process(os.getpid())"
     imports = "import os; from dkv.runtime.linux import *; from dkv_harness.runtime.linux import *"
     told = python("-c", f"{imports}; print({asked}, *source_port_settings())")
     assert told.split() == ["False", "False", "False", "None", "None"]
 
 
-def test_up_its_verbs_clients_and_locust(harness: Harness, tmp_path: Path) -> None:
+def test_up_other_testbed_commands_clients_and_locust_work_without_linux_features(
+    harness: Harness, tmp_path: Path
+) -> None:
     up = harness.run("-o", "json", "up", "3", "-d", "--port-offset", PORT_OFFSET)
     assert up.code == 0, up
     assert 0 < up.last["first_write_s"] < TIMEOUT_S
@@ -84,7 +86,7 @@ def test_up_its_verbs_clients_and_locust(harness: Harness, tmp_path: Path) -> No
     assert until_gone(harness) == []
 
 
-def test_a_cluster_that_stands_still_keeps_its_ports(harness: Harness, tmp_path: Path) -> None:
+def test_a_cluster_whose_nodes_are_stopped_keeps_its_ports_reserved(harness: Harness, tmp_path: Path) -> None:
     first, other = harness.up("1").last, Harness(tmp_path / "other")
     harness.run("stop", "all")
     try:
@@ -93,7 +95,7 @@ def test_a_cluster_that_stands_still_keeps_its_ports(harness: Harness, tmp_path:
         other.run("down")
 
 
-def test_nothing_outlives_a_killed_foreground(harness: Harness) -> None:
+def test_no_process_outlives_a_killed_foreground_up(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
     up.kill()
@@ -101,7 +103,7 @@ def test_nothing_outlives_a_killed_foreground(harness: Harness) -> None:
     assert until_gone(harness) == []
 
 
-def test_nothing_outlives_a_killed_supervisor(harness: Harness) -> None:
+def test_no_process_outlives_a_killed_supervisor(harness: Harness) -> None:
     harness.run("up", "2", "-d", "--node-command", FAKE_NODE, "--port-offset", PORT_OFFSET)
     assert harness.run("pause", "n2").code == 0
     supervisor = psutil.Process(harness.node("n1")["pid"]).parent()
@@ -112,12 +114,12 @@ def test_nothing_outlives_a_killed_supervisor(harness: Harness) -> None:
     assert not psutil.wait_procs([orphans], 10)[1] or orphans.status() == psutil.STATUS_ZOMBIE
 
 
-def test_the_fixture(tmp_path: Path) -> None:
+def test_the_pytest_fixture_works_without_linux_features(tmp_path: Path) -> None:
     (tmp_path / "test_theirs.py").write_text(THEIRS % PORT_OFFSET)
     assert "2 passed" in python("-m", "pytest", "-p", "no:cacheprovider", "--basetemp", "base", cwd=tmp_path)
 
 
-def test_chaos_takes_the_nodes_own_hooks(tmp_path: Path) -> None:
+def test_chaos_uses_the_nodes_fault_hooks_without_linux_features(tmp_path: Path) -> None:
     options = ("--nodes", "3", "--time", "6", "--rate", "60", "--seed", "7", "--faults", "kill,partition,pause")
     code, told = chaos(tmp_path / "run", *options, "--port-offset", PORT_OFFSET)
     assert (code, told["validity"]) == (0, "valid"), told
@@ -126,6 +128,6 @@ def test_chaos_takes_the_nodes_own_hooks(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("verb", ["bench", "chaos --network kernel"])
-def test_what_needs_linux_says_so(harness: Harness, verb: str) -> None:
+def test_a_command_that_needs_linux_fails_with_a_clear_message(harness: Harness, verb: str) -> None:
     done = harness.run(*verb.split())
     assert (done.code, "needs Linux" in done.err, "Traceback" in done.err) == (3, True, False), done

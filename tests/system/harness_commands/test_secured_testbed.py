@@ -32,7 +32,7 @@ def harness(tmp_path: Path) -> Iterator[Harness]:
     made.run("down")
 
 
-def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
+def test_testbed_commands_work_on_a_cluster_with_tls_and_tokens(harness: Harness) -> None:
     up = harness.run("up", "1", "-d", "--tls", "--tokens")
     assert up.code == 0, up.err
     assert f"version {dkv.__version__} " in up.out
@@ -67,7 +67,7 @@ def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
     assert not harness.directory.exists()
 
 
-def test_a_wait_does_not_shake_hands_for_each_poll(harness: Harness) -> None:
+def test_polling_a_tls_cluster_reuses_its_connections(harness: Harness) -> None:
     assert harness.run("up", "1", "-d", "--tls").code == 0
     cluster, left = Cluster(RunDir(harness.directory), random.Random(), lambda _: None), iter(range(10, -1, -1))
     with mock.patch.object(exchange_module, "_connection", wraps=exchange_module._connection) as connect:
@@ -75,7 +75,7 @@ def test_a_wait_does_not_shake_hands_for_each_poll(harness: Harness) -> None:
     assert 1 <= connect.call_count < 10
 
 
-def test_a_forwarded_write_gets_through_a_frozen_leader_and_counts_once(harness: Harness) -> None:
+def test_a_forwarded_write_succeeds_despite_a_frozen_leader_and_is_applied_once(harness: Harness) -> None:
     assert harness.run("up", "3", "-d", "--tls", "--tokens").code == 0
     run_dir = RunDir(harness.directory)
     roster = run_dir.load()
@@ -97,7 +97,7 @@ def test_a_forwarded_write_gets_through_a_frozen_leader_and_counts_once(harness:
     assert increment() == 3
 
 
-def test_the_exports_of_one_cluster_do_not_reach_the_nodes_of_another(harness: Harness) -> None:
+def test_credential_variables_of_another_cluster_do_not_affect_up(harness: Harness) -> None:
     harness.environ = {"DKV_TLS_CA": "another/ca.pem", "DKV_TOKEN_FILE": "another/root.token"}
     up = harness.run("up", "1", "-d")
     assert up.code == 0, up.err

@@ -16,7 +16,7 @@ from tests.system.chaos_command import chaos
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def test_a_bank_keeps_its_sum_while_slots_and_replicas_move_and_leaders_die(tmp_path: Path) -> None:
+def test_the_bank_workload_keeps_its_total_while_slots_and_replicas_move_and_leaders_die(tmp_path: Path) -> None:
     cluster = ("--nodes", "4", "--groups", "3", "--replicas", "3", "--network", "hook")
     faults = ("--faults", "move-slots,move-replica,kill-group-leader", "--every", "2s", "--seed", "26")
     code, told = chaos(tmp_path / "run", *cluster, *faults, "--time", "8", "--workload", "bank", "--rate", "60")
@@ -27,7 +27,7 @@ def test_a_bank_keeps_its_sum_while_slots_and_replicas_move_and_leaders_die(tmp_
     assert load_manifest(tmp_path / "run").cluster.layout.groups == 3
 
 
-def test_a_test_and_an_operator_move_what_they_like(dkv_cluster: MakeCluster) -> None:
+def test_the_fixture_and_the_testbed_commands_move_slots_replicas_and_leaders(dkv_cluster: MakeCluster) -> None:
     cluster = dkv_cluster(n=4, groups=2, replicas=3)
     harness = Harness(cluster.cluster.run_dir.path)
     with cluster.client(timeout_s=60) as client:

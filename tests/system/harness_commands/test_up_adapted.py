@@ -32,7 +32,7 @@ def states(harness: Harness, *verb: str) -> dict[str, str]:
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="no etcd on PATH (Debian: etcd-server)")
-def test_etcd_by_hand(harness: Harness) -> None:
+def test_testbed_commands_run_an_etcd_cluster_and_refuse_dkv_only_faults(harness: Harness) -> None:
     assert [*states(harness, "up", "3", "--system", "etcd", "-d", "--port-offset", PORT_OFFSET)] == ["n1", "n2", "n3"]
     assert sorted(states(harness, "kill", "leader").values()) == ["killed", "running", "running"]
     assert set(states(harness, "start", "all").values()) == {"running"}
@@ -49,7 +49,7 @@ def test_etcd_by_hand(harness: Harness) -> None:
     assert "holds a cluster of etcd" in harness.run("up", "--system", "nats").err
 
 
-def test_a_system_without_roles(harness: Harness) -> None:
+def test_testbed_commands_work_on_a_system_that_reports_no_roles(harness: Harness) -> None:
     up = ("up", "2", "--system", "maelstrom", "--node-command", STORE, "-d", "--port-offset", PORT_OFFSET)
     assert "--tls is for dkv, not for maelstrom" in harness.run(*up, "--tls").err
     assert "ended with exit code 1" in harness.run(*up, "--node-command", "false").err

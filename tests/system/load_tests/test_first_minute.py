@@ -34,7 +34,7 @@ def typed(line: str) -> str:
     return done.stdout
 
 
-def test_up_set_kill_leader_get():
+def test_the_commands_that_up_prints_work_before_and_after_killing_the_leader():
     told = typed("dkv-harness up -d --tokens")
     try:
         write = re.search(r"^  write +(.*)", told, re.MULTILINE)[1]

@@ -89,7 +89,7 @@ def test_a_fleet_in_two_processes_loses_nothing_at_a_failover_of_secured_groups(
     assert "stall by name" in told
 
 
-def test_host_names_the_fleets_cluster_beside_a_running_one_and_its_keys_expire_on_time(one_node, start, tmp_path):
+def test_the_fleet_uses_the_cluster_given_by_host_and_its_keys_expire_on_time(one_node, start, tmp_path):
     named = start("n1").ready["rest"]
     words = ("--host", named, "--dkv-rate=10", LOSSES_ALLOWED)
     environ = {"DKV_RUN_DIR": str(one_node.run_dir.path)}
@@ -146,7 +146,9 @@ def test_a_watch_user_fails_for_a_repeated_change_after_an_event(testbed, tmp_pa
     ("mutant", "name", "code"),
     [("lock-for-everybody", "lock", "TWO_LEADERS"), ("early-expiry", "expiry", "EXPIRED_EARLY")],
 )
-def test_no_requirement_allows_two_leaders_or_an_early_expiry(testbed, tmp_path, mutant, name, code):
+def test_two_leaders_or_an_early_expiry_fail_the_test_even_if_failures_are_allowed(
+    testbed, tmp_path, mutant, name, code
+):
     start_mutant(testbed, mutant)
     words = (f"--dkv-run-dir={testbed.run_dir.path}", "--dkv-require=failures<=100%")
     until = f"env.dkv.latencies.failed_with({code!r})"
@@ -177,7 +179,7 @@ def test_dead_keys_that_are_still_there_long_after_their_ttl_are_a_warning(testb
     assert any("the row expiry lacks" in warning["text"] for warning in result["warnings"]), told
 
 
-def test_a_pause_of_a_node_without_watchers_is_a_warning(testbed, tmp_path):
+def test_pausing_a_node_without_watchers_causes_a_warning(testbed, tmp_path):
     testbed.up(3)
     _, told, result = locust(tmp_path, *events(testbed, "roll n3; at 9s pause n3; resume all"))
     assert any("pause n3, shows nothing about watches" in warning["text"] for warning in result["warnings"]), told

@@ -121,7 +121,9 @@ WITH_AN_END = ("-t", "1h", "--dkv-require", "ping.failures=0")
     ],
     ids=lambda value: str({ONE: "one process", WORKERS: "workers"}.get(value, value))[:24],
 )
-def test_nothing_gets_around_the_verdict(how: str, flags: tuple, code: int, told: str, tmp_path: Path) -> None:
+def test_a_misbehaving_locustfile_cannot_bypass_the_verdict_or_the_exit_code(
+    how: str, flags: tuple, code: int, told: str, tmp_path: Path
+) -> None:
     (tmp_path / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + IMPORT)
     with started(tmp_path, *LOCUST, "--headless", "--only-summary", *flags, HOW=how) as process:
         found, out = process.wait(2 * PATIENCE_S), (tmp_path / "told").read_text()
@@ -168,7 +170,9 @@ def test_a_worker_ends_only_when_its_master_has_its_last_report(tmp_path: Path) 
     ],
     ids=["at a terminal", "with a failing on_stop", "with the page", "with a slow master", "to the worker alone"],
 )
-def test_ctrl_c_with_forked_workers(receiver: str, flags: str, how: str, code: int, told: str, tmp_path: Path) -> None:
+def test_ctrl_c_with_forked_workers_gives_one_verdict_and_the_expected_exit_code(
+    receiver: str, flags: str, how: str, code: int, told: str, tmp_path: Path
+) -> None:
     (tmp_path / "locustfile.py").write_text(AFTER % "False" + LOCUSTFILE + IMPORT)
     with started(tmp_path, *LOCUST, *flags.split(), "--only-summary", *WORKERS, HOW=how) as process:
         wait((tmp_path / "done").exists)

@@ -211,7 +211,7 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
 
 
 @WORKERS
-def test_an_event_excuses_neither_a_hang_nor_failures_that_last(
+def test_an_event_excuses_neither_a_hang_nor_permanent_failures(
     shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     before = len(acts.read(one_node.run_dir, 0))
@@ -276,7 +276,7 @@ def seed_later(**_):
 
 
 @WORKERS
-def test_the_figures_agree_with_the_applications_own_record(
+def test_measured_stall_and_recovery_agree_with_the_applications_own_record(
     shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     before = len(acts.read(one_node.run_dir, 0))
@@ -354,7 +354,7 @@ if __name__ == "__main__":
     ],
     ids=["locust", "worker", "single user"],
 )
-def test_only_a_user_without_any_host_gets_the_clusters(
+def test_only_a_user_without_a_host_of_its_own_gets_the_address_of_the_cluster(
     shop: Shop, one_node: Testbed, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     (tmp_path / "locustfile.py").write_text(HOSTS + AFTER % "not env.runner.user_count")
@@ -389,7 +389,7 @@ for hook in (events.test_start, events.test_stopping, events.test_stop, events.q
 
 
 @WORKERS
-def test_a_locustfile_without_any_host_finds_the_cluster_in_locusts(
+def test_a_locustfile_without_a_host_reads_the_cluster_address_from_locusts_host(
     one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     (tmp_path / "locustfile.py").write_text(READS_HOST + AFTER % "not env.runner.user_count")
@@ -397,7 +397,7 @@ def test_a_locustfile_without_any_host_finds_the_cluster_in_locusts(
     assert (code, out.count("dkv: targeting 1 node"), "AssertionError" in out) == (0, 1, False), out
 
 
-def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:
+def test_reset_stats_resets_only_while_the_ramp_adds_users(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(USERS)
     flags = f"Failing --headless --only-summary -H http://{shop.address} --reset-stats --dkv-ramp 1ms:3,3s:3,2s:0"
     code, out = run(tmp_path, *LOCUST, *flags.split(), "--processes", "1")
@@ -406,7 +406,7 @@ def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("user", "told"), [("Sleeper", r"was [\d.]+s"), ("Resting", "nothing to measure")])
-def test_another_kind_of_user_is_silent_only_within_a_task(
+def test_a_non_http_user_counts_as_stalled_only_while_it_is_inside_a_task(
     shop: Shop, one_node: Testbed, tmp_path: Path, user: str, told: str
 ) -> None:
     flags = f"-H {shop.address} {with_event(one_node, 0.5)} --dkv-require failures=0,stall<1s"
@@ -414,13 +414,17 @@ def test_another_kind_of_user_is_silent_only_within_a_task(
     assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
 
 
-def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, one_node: Testbed, tmp_path: Path) -> None:
+def test_a_run_whose_users_all_stop_before_the_event_fails_with_that_reason(
+    shop: Shop, one_node: Testbed, tmp_path: Path
+) -> None:
     code, out = locust(tmp_path, "Finisher", f"-H {shop.address} {with_event(one_node, 1)} --dkv-require stall<1s")
     assert (code, re.findall(r".*MISSED: [^:\n]*", out)) == (1, ["load MISSED: all users had stopped before event 1"])
     assert shop.asked == {"/ok": 1}
 
 
-def test_the_page_reads_no_file_and_passes_a_kill_by_hand(one_node: Testbed, tmp_path: Path) -> None:
+def test_the_web_ui_refuses_an_event_file_and_a_test_with_a_manual_kill_passes(
+    one_node: Testbed, tmp_path: Path
+) -> None:
     def ask(path: str, **form: object) -> str:
         url, data = f"http://127.0.0.1:{port}{path}", urlencode(form).encode() or None
         with suppress(OSError), build_opener(ProxyHandler({})).open(url, data, PATIENCE_S) as reply:
@@ -450,7 +454,7 @@ def test_the_page_reads_no_file_and_passes_a_kill_by_hand(one_node: Testbed, tmp
     assert all(words in section for words in ("PASSED", "kill n1, by hand", "start n1, by hand")), section[:2000]
 
 
-def test_chaos_keeps_no_secret_of_its_node_command_and_a_replay_asks_for_it(tmp_path: Path) -> None:
+def test_chaos_saves_no_secret_from_its_node_command_and_a_replay_asks_for_it(tmp_path: Path) -> None:
     chaos = (sys.executable, "-m", "dkv_harness", "chaos", "--network", "hook")
     command = f"env URL=http://ann:sesame@shop MY_TOKEN=hunter2 {shlex.quote(sys.executable)} -m dkv serve"
     flags = "--nodes 1 --time 3 --rate 20 --faults none --out out --node-command"

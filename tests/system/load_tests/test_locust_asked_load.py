@@ -82,7 +82,7 @@ def warnings_of(result):
     return "\n".join(warning.text for warning in result.warnings)
 
 
-def test_missing_users_and_keys_are_named(testbed):
+def test_fewer_users_and_keys_than_requested_are_reported_as_warnings(testbed):
     testbed.up(1)
     words = ("-u", "237", "-r", "0.001", "-t", "3s", "--dkv-keys", "2k", "--host", *testbed.addresses)
     result = load(testbed, "run", OWN_USER, *words, "--dkv-require", "failures=0")
@@ -92,7 +92,7 @@ def test_missing_users_and_keys_are_named(testbed):
     assert re.search("^> PASSED.* 1 of 237 users, 0 of 2,000 keys", summary, re.MULTILINE), summary
 
 
-def test_own_user_gets_its_keys_and_events_end_before_the_run_time(testbed):
+def test_a_custom_user_gets_preloaded_keys_and_the_test_ends_with_its_events(testbed):
     testbed.up(1)
     words = ("-t", "1h", "--dkv-keys", "2k", "--dkv-rate", "20", "--dkv-events", "heal", "--dkv-event-time", "1")
     result = load(testbed, "run", OWN_USER, *words, *for_workers(1))
@@ -104,7 +104,7 @@ def test_own_user_gets_its_keys_and_events_end_before_the_run_time(testbed):
     assert "keys" not in warnings_of(result)
 
 
-def test_run_time_of_the_page_begins_after_the_preload(testbed, tmp_path):
+def test_the_run_time_of_a_web_ui_test_begins_after_the_preload(testbed, tmp_path):
     def post_start():
         form = {"user_count": 1, "spawn_rate": 1, "run_time": 2, "dkv_keys": "1k", "dkv_out": "run"}
         with suppress(OSError), urlopen(f"http://127.0.0.1:{port}/swarm", urlencode(form).encode(), PATIENCE_S):
@@ -148,7 +148,7 @@ def test_redirects_to_unreachable_addresses_fail_no_request(testbed):
         assert {*result.nodes} <= {*host.split(",")}
 
 
-def test_a_removed_node_is_no_fault_and_no_role_selects_it(testbed):
+def test_a_removed_node_is_not_reported_as_a_fault_and_no_selector_picks_it(testbed):
     testbed.up(3)
     leader = testbed.healthy()
     removed = next(member.name for member in testbed.survey().members if member.name != leader.name)

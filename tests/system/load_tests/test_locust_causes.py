@@ -27,7 +27,7 @@ def run_dir(tmp_path_factory):
 
 
 @pytest.mark.parametrize("client", ["raw", "Client", "AsyncClient"])
-def test_each_client_tells_which_node_answered(run_dir, tmp_path, client):
+def test_each_client_reports_which_node_answered(run_dir, tmp_path, client):
     (tmp_path / "until.py").write_text(AFTER % "env.dkv.latencies.successes('set') > 3")
     words = ("-f", f"{USERS_FILE},until.py", "--headless", "--dkv-client", client, "--dkv-out", "run")
     code, out = run(tmp_path, *LOCUST, *words, *LOAD, DKV_RUN_DIR=run_dir)

@@ -34,7 +34,7 @@ def load(testbed, folder, locustfile, *flags, **environ):
 
 
 @pytest.mark.parametrize(("user", "flags"), [("HttpUser", []), ("FastHttpUser", ["--processes", "1"])])
-def test_a_user_without_credentials_is_told_once_where_they_are(testbed, tmp_path, user, flags):
+def test_a_user_without_credentials_causes_one_message_with_the_credential_paths(testbed, tmp_path, user, flags):
     code, out = load(testbed, tmp_path, WITHOUT.replace("HttpUser", user), *flags)
     assert (code, out.count("ca.pem"), out.count("root.token")) == (1, 1, 1), out
     assert "limited by the application" not in out

@@ -98,7 +98,7 @@ def test_the_run_time_counts_from_when_the_users_are_connected(tmp_path: Path) -
     assert float(re.findall(r"([\d.]+) s, open loop", out)[0]) >= 5, out
 
 
-def test_a_test_that_ends_in_its_warm_up_meets_no_requirement(tmp_path: Path) -> None:
+def test_a_test_that_ends_during_its_warm_up_fails_its_requirement(tmp_path: Path) -> None:
     with serving(answering_after(0)) as url:
         code, out = load(tmp_path, f"-H {url} --dkv-rate 20 --dkv-require failures=0", STOPPED_IN_WARM_UP)
     assert (code, "MISSED its planned end" in out) == (1, True), out
@@ -134,7 +134,7 @@ def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp
     assert manifest["cluster"] == {"tls": "yes", "groups": 1}
 
 
-def test_the_json_user_gives_the_token_only_to_the_clusters_addresses(testbed: Testbed, tmp_path: Path) -> None:
+def test_the_json_user_sends_the_token_only_to_the_clusters_addresses(testbed: Testbed, tmp_path: Path) -> None:
     testbed.verb("up", "2", "-d", "--tls", "--tokens")
     testbed.healthy()
     follower = next(address for address in testbed.addresses if address != testbed.survey().leader.rest)
@@ -171,7 +171,7 @@ StreamServer(("127.0.0.1", %d), serve).start()
 """
 
 
-def test_each_write_begins_at_the_named_proxy_even_if_it_is_redirected(testbed: Testbed, tmp_path: Path) -> None:
+def test_each_write_is_first_sent_to_the_given_proxy_even_if_it_is_redirected(testbed: Testbed, tmp_path: Path) -> None:
     testbed.up(2)
     follower = next(address for address in testbed.addresses if address != testbed.survey().leader.rest)
     port, _ = free_pair()

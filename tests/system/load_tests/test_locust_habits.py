@@ -76,7 +76,7 @@ assert environment.dkv.latencies.successes() == environment.stats.total.num_requ
 """
 
 
-def test_a_script_drives_our_users_and_its_own(node: str, tmp_path: Path) -> None:
+def test_a_python_script_can_run_both_dkv_users_and_its_own_users(node: str, tmp_path: Path) -> None:
     code, out = run(tmp_path, sys.executable, "-c", SCRIPT, f"http://{node}")
     assert code == 0, out
     assert "('kv:get', None, None, 'n1', False)" in out
@@ -84,7 +84,9 @@ def test_a_script_drives_our_users_and_its_own(node: str, tmp_path: Path) -> Non
     assert "('/status', 'own', None, 'n1', True)" in out
 
 
-def test_files_and_variables_name_users_and_nodes_and_a_warm_up_is_left_out(node: str, tmp_path: Path) -> None:
+def test_config_files_and_variables_select_users_and_nodes_and_the_warm_up_is_excluded(
+    node: str, tmp_path: Path
+) -> None:
     files = until(tmp_path, "env.stats.get('kv:txn', 'POST').num_requests")
     settings = "headless = true\nonly-summary = true\nreset-stats = true\nusers = 2\nspawn-rate = 1\ndkv-timeout = 60"
     (tmp_path / "locust.conf").write_text(f"locustfile = {files}\n{settings}\n")
@@ -96,7 +98,7 @@ def test_files_and_variables_name_users_and_nodes_and_a_warm_up_is_left_out(node
     assert ours == int(re.search(r"Aggregated +(\d+)", out)[1]) > 0
 
 
-def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_path: Path) -> None:
+def test_the_web_ui_starts_without_a_host_and_its_class_picker_starts_watch_users(node: str, tmp_path: Path) -> None:
     port, _ = free_pair()
 
     def ask(path: str, **form: object) -> str:
@@ -214,12 +216,12 @@ for reads in ("auto", "spread"):
 """
 
 
-def test_raw_users_follow_an_invitation_unless_told_to_spread(tmp_path: Path) -> None:
+def test_raw_http_users_obey_the_read_here_header_unless_reads_are_spread(tmp_path: Path) -> None:
     _, out = run(tmp_path, sys.executable, "-c", INVITING)
     assert re.findall(r"inviter: (\w+)", out) == ["True", "False"], out
 
 
-def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(tmp_path: Path) -> None:
+def test_workers_share_a_rate_on_a_temporary_cluster_and_a_missed_requirement_fails(tmp_path: Path) -> None:
     files = until(tmp_path, "len(env.dkv.timeline.users) > 3 and env.dkv.latencies.successes('kv:scan')")
     flags = "--headless --only-summary --processes 2 --dkv-nodes 1 --dkv-rate 100 --dkv-workload e --dkv-keys 50"
     more = "--dkv-timeout 60 --dkv-require failures=0,scan.p50<1us --dkv-out out"
@@ -235,7 +237,7 @@ def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(
     assert all(words in (tmp_path / "out" / "report.html").read_text() for words in ("n1 leads", "Memory, MiB"))
 
 
-def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_path: Path) -> None:
+def test_a_limit_search_preloads_its_keys_ends_by_itself_and_saves_its_plots(node: str, tmp_path: Path) -> None:
     flags = "--headless --only-summary --dkv-find-limit --dkv-rate 1 --dkv-step-time 2 --dkv-require max<1us"
     more = "--dkv-workload c --dkv-keys 600 --dkv-value-size 7"
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), *more.split())
@@ -248,7 +250,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
         assert client.get("load:00000599") == "vvvvvvv"
 
 
-def test_a_ramped_rate_ends_the_test(node: str, tmp_path: Path) -> None:
+def test_a_test_ends_when_its_rate_ramp_ends(node: str, tmp_path: Path) -> None:
     flags = "--headless --only-summary --dkv-rate 1s:40"
     _, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), "--dkv-timeout", "60")
     assert "per second offered on average" in out, out
@@ -266,7 +268,9 @@ def slowly(environment, **_):
 """A first locustfile, by which a worker has its users before dkv's own ``init``, as when it joins a running test."""
 
 
-def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tmp_path: Path) -> None:
+def test_a_worker_whose_users_spawn_before_its_init_still_sends_its_share_of_the_rate(
+    node: str, tmp_path: Path
+) -> None:
     (tmp_path / "late.py").write_text(LATE)
     files = "late.py," + until(tmp_path, "env.dkv.latencies.successes() > 5")
     flags = "--headless --only-summary --processes 1 -u 2 -r 2 --dkv-rate 20 --dkv-timeout 60"
@@ -274,7 +278,7 @@ def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tm
     assert "open loop, 20 per second offered" in out, out
 
 
-def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None:
+def test_a_read_modify_write_is_counted_as_one_operation(node: str, tmp_path: Path) -> None:
     files = until(tmp_path, "env.dkv.latencies.successes('kv:rmw') > 2")
     flags = "--headless --only-summary --dkv-workload f --dkv-keys 5 --dkv-timeout 60"
     code, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
@@ -283,7 +287,7 @@ def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None
         assert client.get("load:00000004") == "v" * 1_000
 
 
-def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
+def test_events_with_workers_produce_a_table_and_leave_no_fault_behind(
     one_node: Testbed, node: str, tmp_path: Path
 ) -> None:
     flags = "--headless --only-summary --processes 2 --dkv-rate 40 --dkv-timeout 60 --dkv-out out --dkv-require"
@@ -305,7 +309,7 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 @pytest.mark.root
-def test_the_links_of_another_system_are_slowed(tmp_path: Path) -> None:
+def test_a_load_test_event_slows_the_links_of_an_etcd_cluster(tmp_path: Path) -> None:
     if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(reason)
     flags = "--headless --only-summary --dkv-system etcd --dkv-rate 20 --dkv-timeout 60 --dkv-event-time 1"
@@ -328,7 +332,7 @@ node.main()
 
 
 @pytest.mark.plain
-def test_a_run_that_lost_a_write_is_red_although_no_request_failed(tmp_path: Path) -> None:
+def test_a_run_that_lost_a_write_fails_although_no_request_failed(tmp_path: Path) -> None:
     (tmp_path / "forgetful.py").write_text(FORGETFUL)
     command = shlex.join([sys.executable, str(tmp_path / "forgetful.py"), "serve"])
     testbed = Testbed(tmp_path / "run", command, {"PYTHONPATH": str(Path(__file__).parents[3])})
@@ -362,7 +366,7 @@ class Counted(KvUser):
 """A locustfile that makes exactly 350 requests, so that none is under way when the test ends."""
 
 
-def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_counter(
+def test_a_manual_pause_gets_a_row_with_its_length_and_request_counts_match_the_nodes(
     one_node: Testbed, node: str, tmp_path: Path
 ) -> None:
     def served() -> int:
@@ -416,7 +420,7 @@ class SendsOnce(KvUser):
 """
 
 
-def test_a_user_whose_tasks_stop_sending_at_a_rate_lets_the_others_run(node: str, tmp_path: Path) -> None:
+def test_a_paced_user_whose_tasks_stop_sending_does_not_block_other_users(node: str, tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(BUSY_USER + AFTER % "env.stats.total.num_requests >= 3")
     _, told = run(tmp_path, *LOCUST, "-H", node, "--headless", "-u", "3", "-r", "3", "--dkv-rate", "5")
     assert "verdict: " in told

@@ -96,7 +96,7 @@ def test_given_keys_are_preloaded_if_they_fit(testbed):
     assert "preloading" not in out
 
 
-def test_outage_after_the_log_was_folded_misses_the_requirement(testbed):
+def test_an_outage_after_requests_were_aggregated_still_misses_the_stall_requirement(testbed):
     testbed.up(1)
     words = ("--dkv-rate", "50", "--dkv-keys", "10", "--dkv-event-time", "1", "--dkv-require", "stall<1s")
     code, out, kept = load(testbed, "run", *words, script=LATE_OUTAGE)
@@ -105,7 +105,7 @@ def test_outage_after_the_log_was_folded_misses_the_requirement(testbed):
     assert any(kept.results[0].stretches_us["kv:get"])
 
 
-def test_forgotten_faults_are_named_and_compared(testbed, tmp_path):
+def test_faults_left_from_before_a_test_appear_in_its_report_and_in_compare(testbed, tmp_path):
     testbed.verb("up", "3", "-d", "--round-trip", "1ms", "--flush", "1ms")
     words = ("-t", "2s", "--dkv-rate", "20", "--dkv-keys", "10")
     _, _, clean = load(testbed, "clean", *words)

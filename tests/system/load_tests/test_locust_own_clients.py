@@ -76,7 +76,7 @@ def locust(folder, source, *words, until="False", **environ):
     return code, told, json.loads((folder / "out" / "result.json").read_text())
 
 
-def test_an_own_client_reaches_the_temporary_cluster_that_gets_the_events(tmp_path):
+def test_a_custom_client_reaches_the_temporary_cluster_that_gets_the_events(tmp_path):
     words = ("--dkv-nodes=1", "--dkv-events=pause all; resume all", "--dkv-event-time=1.5", "--dkv-require=stall<1s")
     _, told, result = locust(tmp_path, WRITER, *words)
     assert (result["terms"], result["all"]["failed"]) == ({"stall<1s": False}, 0), told
@@ -90,7 +90,7 @@ def test_a_local_worker_gets_the_credentials_of_a_secured_cluster(testbed, tmp_p
     assert code == 0, told
 
 
-def test_the_users_own_variable_is_kept_with_a_warning_unless_it_names_links(one_node, start, tmp_path):
+def test_a_dkv_nodes_set_by_the_user_is_kept_and_warns_unless_it_names_app_links(one_node, start, tmp_path):
     other = start("n1").ready["rest"]
     links = re.search(r"DKV_NODES=(\S+)", one_node.verb("app", "own"))[1]
     for nodes in (other, links):
@@ -103,7 +103,7 @@ def test_the_users_own_variable_is_kept_with_a_warning_unless_it_names_links(one
         assert client.get("flags/a") == "1"
 
 
-def test_a_host_that_is_typed_on_the_page_gets_no_variables(testbed, start, tmp_path):
+def test_a_host_typed_into_the_web_ui_gets_no_client_environment_variables(testbed, start, tmp_path):
     def fetched(path, **form):
         try:
             with build_opener(ProxyHandler({})).open(url + path, urlencode(form).encode() or None, PATIENCE_S):
@@ -126,7 +126,7 @@ def test_a_host_that_is_typed_on_the_page_gets_no_variables(testbed, start, tmp_
         wait(lambda: "variables: end" in (tmp_path / "told").read_text())
 
 
-def test_a_silent_class_is_named_and_a_declared_listener_is_no_stall(one_node, tmp_path):
+def test_a_user_class_without_requests_causes_a_warning_unless_it_is_a_listener(one_node, tmp_path):
     words = ("-u", "3", f"--dkv-run-dir={one_node.run_dir.path}", "--dkv-events=heal", "--dkv-event-time=1")
     _, told, result = locust(tmp_path, WRITER + LISTENERS, *words)
     assert result["events"][0]["stalls_ms"].keys() == {"write", "Silent"}, told
@@ -134,7 +134,7 @@ def test_a_silent_class_is_named_and_a_declared_listener_is_no_stall(one_node, t
     assert "a user of Declared" not in told
 
 
-def test_the_text_of_a_failure_is_printed_and_kept_without_its_secret(one_node, tmp_path):
+def test_a_failure_message_is_printed_and_saved_with_its_secret_masked(one_node, tmp_path):
     _, told, result = locust(tmp_path, FAILING, f"--dkv-run-dir={one_node.run_dir.path}", until=WRITTEN)
     text = "declined by https://ann:***@bank"
     assert result["failure_messages"] == [{"name": "pay", "code": "RuntimeError", "text": text}]

@@ -64,7 +64,7 @@ def run_until(names: str, folder: Path, flags: str, **environ: Path) -> tuple[st
     return out.partition("closed loop")[2], (folder / "report.html").read_text()
 
 
-def test_a_worker_watches_with_a_narrow_token_over_tls(start: Start, tmp_path: Path) -> None:
+def test_a_worker_watches_with_a_restricted_token_over_tls(start: Start, tmp_path: Path) -> None:
     pki, root = Pki(tmp_path / "pki"), tmp_path / "root"
     root.write_text("r" * 32)
     address = start("n1", "--token-file", str(root), "--plain-http", "refuse", *pki.flags("n1")).ready["rest"]
@@ -85,7 +85,9 @@ def test_a_worker_watches_with_a_narrow_token_over_tls(start: Start, tmp_path: P
     assert "kv:" not in table.partition("failed")[0], table
 
 
-def test_a_ramp_of_one_tag_with_faults_in_its_report(testbed: Testbed, tmp_path: Path) -> None:
+def test_a_ramp_with_a_tag_runs_only_that_task_and_the_report_shows_the_faults(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     testbed.up(3)
     testbed.kill(["n3"])
     flags = "--dkv-ramp 0s:6,1h:6 --tags delete"

@@ -38,7 +38,9 @@ def locust(testbed: Testbed, events: str, flags: str, file: Path = LOADTESTS) ->
     return (*LOCUST, "-f", str(file), "--headless", *cluster, "--dkv-events", events, *flags.split())
 
 
-def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed, tmp_path: Path) -> None:
+def test_the_manuals_shop_example_gets_event_rows_and_an_earlier_fault_is_kept(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     def listens() -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
@@ -62,7 +64,9 @@ def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed,
 
 
 @pytest.mark.real_starts
-def test_events_go_on_while_locust_stands_still_and_a_crash_fails_the_test(testbed: Testbed, tmp_path: Path) -> None:
+def test_events_continue_while_locust_is_suspended_and_a_node_crash_fails_the_test(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     def has_done(verb: str) -> bool:
         return any(act.verb == verb for act in acts.read(testbed.run_dir, 0))
 
@@ -98,7 +102,7 @@ class Slow(KvUser):
 """
 
 
-def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed, tmp_path: Path) -> None:
+def test_a_rate_that_cannot_be_sustained_ends_the_test_before_any_event(testbed: Testbed, tmp_path: Path) -> None:
     (file := tmp_path / "one.py").write_text(ONE_USER)
     code, out = run(tmp_path, *locust(testbed, "kill n1", "--dkv-event-time 2 --dkv-require stall<1s", file))
     assert (code, "try --dkv-rate " in out, acts.read(testbed.run_dir, 0)) == (1, True, []), out
@@ -107,7 +111,7 @@ def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed
 
 
 @pytest.mark.real_starts
-def test_a_master_ends_when_its_last_worker_hangs_and_takes_it_along(testbed: Testbed, tmp_path: Path) -> None:
+def test_a_master_kills_its_last_worker_and_fails_if_that_worker_hangs(testbed: Testbed, tmp_path: Path) -> None:
     with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
         wait(lambda: acts.read(testbed.run_dir, 0))
         (worker,) = (child for child in psutil.Process(process.pid).children() if "--processes" in child.cmdline())

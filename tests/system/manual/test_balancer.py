@@ -48,7 +48,7 @@ def test_requests_are_served_while_all_nodes_fail_their_checks(start, tmp_path):
         eventually(lambda: serving(url), {"n1"})
 
 
-def test_a_node_stops_by_itself_after_the_delay(start):
+def test_a_node_exits_by_itself_after_its_shutdown_delay(start):
     node = start("n1", "--shutdown-delay", "0.2")
     assert node.end() == 0
     assert "stopping in 0.2 s" in node.output()
@@ -73,7 +73,7 @@ def plain_nginx(directory, nodes):
 
 
 @pytest.mark.parametrize("proxy", [haproxy, plain_nginx])
-def test_a_refusal_is_logged_with_the_client_behind_the_load_balancer(start, tmp_path, proxy):
+def test_a_refusal_is_logged_with_the_client_address_from_the_trusted_load_balancer(start, tmp_path, proxy):
     (tmp_path / "token").write_text("t" * 32)
     node = start("n1", "--token-file", str(tmp_path / "token"), "--trusted-proxies", "127.0.0.1")
     with proxy(tmp_path, [node.ready["rest"]] * 3) as url:

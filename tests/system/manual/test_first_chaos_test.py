@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 PAGE = "harness/docs/first-chaos-test.md"
 
 
-def test_the_tutorial(tmp_path):
+def test_the_chaos_test_tutorial_works_as_printed(tmp_path):
     reader = Reader(PAGE, tmp_path)
     assert not reader.has_unsaved_code
     random_faults, report, red, fixed = reader.steps

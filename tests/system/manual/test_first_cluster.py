@@ -14,7 +14,7 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("page", ["first-cluster.md", "http-guide.md"])
-def test_the_tutorial(tmp_path, page):
+def test_the_first_cluster_tutorial_and_the_http_guide_work_as_printed(tmp_path, page):
     with Reader(f"dkv/docs/{page}", tmp_path) as reader:
         assert not reader.has_unsaved_code
         for step in reader.steps:

@@ -33,7 +33,7 @@ def fetched(url, form=None):
 
 
 @pytest.mark.slow
-def test_the_tutorial(tmp_path):
+def test_the_load_test_tutorial_works_as_printed(tmp_path):
     def statistics():
         return json.loads(fetched(f"{url}/stats/requests"))
 

@@ -17,7 +17,7 @@ def smaller(step):
     return Step(command, "\n".join(lines))
 
 
-def test_the_tutorial(tmp_path):
+def test_the_fleet_tutorial_works_as_printed(tmp_path):
     (tmp_path / "locust.conf").write_text("dkv-event-time = 2\n")
     reader = Reader("harness/docs/fleet.md", tmp_path)
     assert not reader.has_unsaved_code

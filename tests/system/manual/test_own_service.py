@@ -9,7 +9,7 @@ from tests.system.tutorial_reader import ROOT, Reader
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 
-def test_the_tutorial(tmp_path):
+def test_the_own_service_tutorial_works_as_printed_and_its_faults_fire(tmp_path):
     reader = Reader("harness/docs/own-service.md", tmp_path)
     assert not reader.has_unsaved_code
     cut, lost_reply = reader.steps
@@ -17,7 +17,7 @@ def test_the_tutorial(tmp_path):
         assert "DID NOT FIRE" not in reader.follow(step)
 
 
-def test_the_readmes_example(tmp_path):
+def test_the_readmes_application_fault_example_passes(tmp_path):
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (example,) = [block for block in blocks if "cluster.application(" in block]
     (tmp_path / "test_example.py").write_text(example)

@@ -32,7 +32,7 @@ def address(tmp_path_factory):
 
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: recipe.partition("\n")[0])
-def test_recipe(address, recipe):
+def test_each_recipe_of_the_manual_runs_and_its_assertions_hold(address, recipe):
     [(language, code)] = CODE.findall(recipe)
     assert re.search(r"\b(assert|test) ", code), "a recipe shows its result"
     if language == "python":
@@ -65,7 +65,7 @@ def running(function, *arguments, **options):
         ended.result(PATIENCE_S)
 
 
-def test_a_call_taken_back_after_its_window_locks_nobody_out(address):
+def test_the_rate_limit_recipe_still_admits_calls_after_a_refund_past_its_window(address):
     with printed("A rate limit", address) as (client, names):
         assert names["admits"]("bob", window_s=0.1)
         client.wait("calls/bob", "gone", timeout=PATIENCE_S)
@@ -74,7 +74,7 @@ def test_a_call_taken_back_after_its_window_locks_nobody_out(address):
         assert client.get_row("calls/bob", meta=True).ttl is not None
 
 
-def test_a_service_is_registered_again_after_a_loss(address):
+def test_the_service_recipe_registers_again_after_its_key_is_deleted_or_overwritten(address):
     with printed("Service", address) as (client, names), running(names["stay_registered"], "up/a", "here", ttl=1):
         client.wait("up/a", timeout=PATIENCE_S)
         for lose in (lambda: client.delete("up/a"), lambda: client.set("up/a", "elsewhere")):
@@ -82,7 +82,7 @@ def test_a_service_is_registered_again_after_a_loss(address):
             eventually(lambda: client.get("up/a"), "here")
 
 
-def test_settings_reload_after_an_outage_and_their_thread_stops_in_one(start, caplog):
+def test_the_settings_recipe_reloads_after_an_outage_and_can_be_stopped_during_one(start, caplog):
     node, values = start("n1"), queue.Queue()
     with printed("Settings", node.ready["rest"]) as (client, names), running(names["follow"], "k", values.put):
         assert values.get(timeout=PATIENCE_S) == {}

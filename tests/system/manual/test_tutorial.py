@@ -46,7 +46,7 @@ def python(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=240, check=False)
 
 
-def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pytest_finds_the_bug_planted_in_the_tutorials_store(planted: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # The other plugins take seconds to import.
     done = python(planted, "pytest", "-pdkv_harness.pytest_plugin", "--basetemp=runs", "test_tiny.py", "-k", "one_node")
     assert done.returncode == 1
@@ -54,7 +54,9 @@ def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.root
-def test_a_power_loss_finds_the_forgotten_fsync(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_power_loss_reveals_the_missing_fsync_in_the_tutorials_store(
+    mended: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
@@ -67,7 +69,7 @@ def test_a_power_loss_finds_the_forgotten_fsync(mended: Path, monkeypatch: pytes
     assert done.returncode == 0, done.stdout
 
 
-def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> None:
+def test_the_fixed_store_passes_chaos_and_finished_seeds_are_not_run_again(mended: Path) -> None:
     chaos = f"dkv_harness chaos --system {SYSTEM} --nodes 3 --network hook --port-offset {PORT_OFFSET} --time 3"
     chaos += " --faults kill-follower --every 2s --rate 20 --seeds 4 --out runs -o json"
     first, again = python(mended, *chaos.split()), python(mended, *chaos.split())
@@ -77,7 +79,7 @@ def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> No
     assert "holds a run with other options" in python(mended, *chaos.split(), "--rate", "21").stdout
 
 
-def test_a_budget_ends_at_a_violation_that_replays(planted: Path) -> None:
+def test_chaos_with_a_time_budget_stops_at_a_violation_that_can_be_replayed(planted: Path) -> None:
     adapter = planted / "tiny_adapter.py"
     adapter.write_text(adapter.read_text().replace("return Version(reply)", "return Version(None)"))
     chaos = f"dkv_harness chaos --network hook --port-offset {PORT_OFFSET} -o json".split()
@@ -88,7 +90,7 @@ def test_a_budget_ends_at_a_violation_that_replays(planted: Path) -> None:
     assert python(planted, *chaos, "--replay", f"runs/{row['folder']}").returncode == 1
 
 
-def test_locust_starts_it_and_leaves_out_what_it_lacks(mended: Path) -> None:
+def test_locust_starts_the_tutorials_store_and_skips_unsupported_operations(mended: Path) -> None:
     flags = f"--dkv-system {SYSTEM} --dkv-nodes 1 --dkv-keys 50 --headless -u 6 -r 6 -t 2s --stop-timeout 30 --json"
     done = python(mended, "locust", "-f", str(LOADTESTS), *flags.split())
     assert done.returncode == 0, done.stderr
@@ -96,7 +98,9 @@ def test_locust_starts_it_and_leaves_out_what_it_lacks(mended: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_bench_loads_it(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bench_measures_the_tutorials_store_without_failures(
+    mended: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(mended)
     monkeypatch.setattr(sys, "path", [*sys.path])
     contender = lineup.make(SYSTEM, mended / "nodes", 1, lineup.Programs(port_offset=int(PORT_OFFSET)))
@@ -114,7 +118,7 @@ async def test_bench_loads_it(mended: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="no etcd on PATH (Debian: etcd-server)")
-async def test_the_fixture_with_roles_and_tasks(dkv_cluster: MakeCluster) -> None:
+async def test_the_fixture_runs_etcd_with_role_selectors_and_concurrent_async_calls(dkv_cluster: MakeCluster) -> None:
     cluster = dkv_cluster(n=3, system="etcd", port_offset=int(PORT_OFFSET))
     async with cluster.async_client(timeout_s=60) as client:
         won = await asyncio.gather(*(client.cas("owner", None, name) for name in "abc"))

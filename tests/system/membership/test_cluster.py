@@ -39,7 +39,7 @@ def assert_nothing_lost(testbed: Testbed, load: Load) -> None:
     assert not (damage := testbed.damage()), "\n".join(damage)
 
 
-def test_kill_9_of_the_leader_ten_times_then_of_all_at_once(testbed: Testbed) -> None:
+def test_no_write_is_lost_when_the_leader_is_killed_repeatedly_and_then_all_nodes(testbed: Testbed) -> None:
     testbed.up(5)
     with Load(testbed.addresses, pace_s=PACE_S) as load:
         for number in range(KILLS):
@@ -56,7 +56,7 @@ def test_kill_9_of_the_leader_ten_times_then_of_all_at_once(testbed: Testbed) ->
     assert_nothing_lost(testbed, load)
 
 
-def test_a_leader_that_wakes_up_deposed_never_answers_from_the_past(testbed: Testbed) -> None:
+def test_a_leader_that_was_deposed_while_paused_never_answers_a_stale_read(testbed: Testbed) -> None:
     testbed.up(5)
     with Load(testbed.addresses, pace_s=PACE_S) as load:
         for pause_s in PAUSES_S:
@@ -101,7 +101,7 @@ class Impatient:
         return self._answered == READS_AT_ONCE
 
 
-def test_two_nodes_come_and_two_go_while_clients_write(testbed: Testbed) -> None:
+def test_no_write_is_lost_while_two_nodes_join_and_two_leave(testbed: Testbed) -> None:
     testbed.up(5)
     with Load(testbed.addresses, pace_s=PACE_S) as load:
         for gone in ("leave", "remove"):

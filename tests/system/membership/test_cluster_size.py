@@ -52,7 +52,7 @@ def test_all_hosts_of_the_last_release_are_replaced_one_by_one(start, tmp_path):
     assert nodes[0].get("last") == "n6"
 
 
-def test_the_testbed_does_not_take_a_node_without_a_vote_for_a_removed_one(testbed, tmp_path):
+def test_the_testbed_does_not_report_a_demoted_node_as_removed(testbed, tmp_path):
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 3600\n")
     testbed.verb(
         "up", "4", "-d", "--node-command", shlex.join([*NODE_COMMAND, *SIZE, "--config", str(tmp_path / "dkv.toml")])

@@ -22,7 +22,9 @@ def cluster_with_copy_of_n3(start: Start, copy: Path) -> list[Process]:
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_a_copy_stays_out_even_while_the_original_restarts(start: Start, tmp_path: Path, is_damaged: bool) -> None:
+def test_a_copied_data_directory_is_kept_out_even_while_the_original_node_restarts(
+    start: Start, tmp_path: Path, is_damaged: bool
+) -> None:
     n1, _, n3 = cluster_with_copy_of_n3(start, tmp_path / "copy")
     if is_damaged:
         (tmp_path / "copy" / "journal").unlink()
@@ -37,7 +39,9 @@ def test_a_copy_stays_out_even_while_the_original_restarts(start: Start, tmp_pat
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_a_copy_from_before_a_move_stays_out(start: Start, tmp_path: Path, is_damaged: bool) -> None:
+def test_a_data_directory_left_behind_by_a_moved_node_is_kept_out_of_the_cluster(
+    start: Start, tmp_path: Path, is_damaged: bool
+) -> None:
     n1, _, old = cluster(start, 3)
     old.end()
     shutil.copytree(tmp_path / "n3", tmp_path / "moved")
@@ -56,7 +60,7 @@ def test_a_copy_from_before_a_move_stays_out(start: Start, tmp_path: Path, is_da
     assert old.ask("GET", "/readyz").status == old.ask("GET", "/v1/kv/colour?level=none").status == 503
 
 
-def test_a_copy_halts_when_it_reaches_the_original_later(start: Start, tmp_path: Path) -> None:
+def test_a_node_on_a_copied_directory_halts_when_it_later_reaches_the_original(start: Start, tmp_path: Path) -> None:
     nodes = cluster_with_copy_of_n3(start, tmp_path / "copy")
     for node in nodes:
         node.child.send_signal(signal.SIGSTOP)
@@ -67,7 +71,7 @@ def test_a_copy_halts_when_it_reaches_the_original_later(start: Start, tmp_path:
     eventually(lambda: nodes[2].ask("GET", "/readyz").status, 200)
 
 
-def test_a_node_with_a_new_host_name_is_not_its_own_duplicate(start: Start) -> None:
+def test_a_node_with_a_new_host_name_is_not_mistaken_for_a_duplicate(start: Start) -> None:
     n1, n2 = cluster(start, 2)
     n1.put("colour", "green")
     n2.end()
@@ -77,7 +81,7 @@ def test_a_node_with_a_new_host_name_is_not_its_own_duplicate(start: Start) -> N
 
 
 @pytest.mark.parametrize("has_tokens", [False, True])
-def test_the_old_host_of_a_moved_node_stays_out_after_a_power_cut(
+def test_the_old_host_of_a_moved_node_is_kept_out_after_a_power_cut(
     start: Start, tmp_path: Path, has_tokens: bool
 ) -> None:
     start = with_root_token(start, tmp_path) if has_tokens else start
@@ -116,7 +120,9 @@ def moves_of_n2(node: Process) -> int:
 
 
 @pytest.mark.parametrize("loss", ["missing", "damaged"])
-def test_a_node_that_has_lost_its_count_recovers_it_and_can_move_again(start: Start, tmp_path: Path, loss: str) -> None:
+def test_a_node_that_has_lost_its_move_counter_recovers_it_and_can_move_again(
+    start: Start, tmp_path: Path, loss: str
+) -> None:
     n1, first = cluster(start, 2)
     join = ("--join", n1.ready["gossip"])
     n2 = move(start, first, *join)
@@ -135,7 +141,9 @@ def test_a_node_that_has_lost_its_count_recovers_it_and_can_move_again(start: St
     start("n2", *join).put("colour", "green")
 
 
-def test_a_copy_learns_why_it_is_kept_out_although_its_peers_have_moved_too(start: Start, tmp_path: Path) -> None:
+def test_an_outdated_copy_logs_why_it_is_kept_out_even_if_its_peers_have_moved_too(
+    start: Start, tmp_path: Path
+) -> None:
     n1, old = cluster(start, 2)
     old.end()
     shutil.copytree(tmp_path / "n2", tmp_path / "old")

@@ -51,7 +51,9 @@ os.execv(sys.executable, [sys.executable, "-m", "dkv", "serve", *words])
 """Starts a node, but without the testbed's ``--join`` once the file exists."""
 
 
-def test_they_find_each_other_and_find_back(testbed: Testbed, tmp_path: Path) -> None:
+def test_nodes_find_each_other_by_gossip_and_again_after_restarts_without_join(
+    testbed: Testbed, tmp_path: Path
+) -> None:
     names = ("n1", "n2", "n3", "n4", "n5")
     script, flag_file = tmp_path / "node.py", tmp_path / "without-join"
     script.write_text(WITHOUT_JOIN)
@@ -68,7 +70,7 @@ def test_they_find_each_other_and_find_back(testbed: Testbed, tmp_path: Path) ->
     assert not any(is_told_to_join(testbed, name) for name in names)
 
 
-def test_a_wiped_node_a_new_one_and_one_that_leaves(testbed: Testbed) -> None:
+def test_gossip_membership_follows_a_wiped_node_an_added_node_and_a_leaving_node(testbed: Testbed) -> None:
     testbed.up(3)
     testbed.kill(["n1"])
     shutil.rmtree(testbed.run_dir.data("n1"))
@@ -83,7 +85,7 @@ def test_a_wiped_node_a_new_one_and_one_that_leaves(testbed: Testbed) -> None:
     assert not testbed.cluster.survey(detailed=True).strangers
 
 
-def test_a_cut_holds_for_gossip_too_and_its_end_is_heard(testbed: Testbed) -> None:
+def test_an_isolated_node_is_failed_in_gossip_and_alive_again_after_the_heal(testbed: Testbed) -> None:
     testbed.up(3)
     all_alive(testbed, "n1", "n2", "n3")
     testbed.verb("isolate", "n3")
@@ -96,7 +98,7 @@ def test_a_cut_holds_for_gossip_too_and_its_end_is_heard(testbed: Testbed) -> No
     all_alive(testbed, "n1", "n2", "n3")
 
 
-def test_by_a_key(testbed: Testbed) -> None:
+def test_nodes_with_a_gossip_key_find_each_other_also_after_restarts(testbed: Testbed) -> None:
     testbed.verb("up", "3", "-d", "--gossip-key")
     all_alive(testbed, "n1", "n2", "n3")
     testbed.cluster.kill("follower", signal.SIGKILL)
@@ -105,7 +107,7 @@ def test_by_a_key(testbed: Testbed) -> None:
 
 
 @pytest.mark.skipif(shutil.which("serf") is None, reason="no program serf (Debian: serf)")
-def test_serf_looks_at_it_and_lets_a_node_leave(testbed: Testbed) -> None:
+def test_the_serf_command_lists_the_members_and_makes_a_node_leave(testbed: Testbed) -> None:
     testbed.up(3)
     all_alive(testbed, "n1", "n2", "n3")
     for member in testbed.survey().members:

@@ -78,7 +78,7 @@ def said(process: Process, *words: str) -> Callable[[], bool]:
     return lambda: all(word in process.output() for word in words)
 
 
-def test_while_the_others_live_it_founds_nothing(hand: Hand) -> None:
+def test_a_wiped_founder_rejoins_its_running_cluster_instead_of_founding_a_new_one(hand: Hand) -> None:
     first, *_ = hand.cluster()
     hand.lose("n1")
     time.sleep(1)  # The others' waits between two dials grow to their longest.
@@ -90,7 +90,7 @@ def test_while_the_others_live_it_founds_nothing(hand: Hand) -> None:
     assert "set_aside" not in word(again)
 
 
-def test_however_quick_its_start_it_listens_until_a_member_would_have_dialled(hand: Hand) -> None:
+def test_a_founder_waits_longer_than_the_maximum_redial_backoff_before_founding(hand: Hand) -> None:
     hand.start("n1")  # The first start may also be that of the fork server.
     hand.lose("n1")
     began_at = time.monotonic()
@@ -98,7 +98,7 @@ def test_however_quick_its_start_it_listens_until_a_member_would_have_dialled(ha
     assert time.monotonic() - began_at > Options().backoff_max_s
 
 
-def test_when_the_others_come_later_its_own_cluster_gives_way(hand: Hand, start: Start) -> None:
+def test_a_wiped_founder_sets_its_new_cluster_aside_when_the_old_members_return(hand: Hand, start: Start) -> None:
     first, second, third = hand.cluster()
     for node in (second, third):
         node.end(signal.SIGKILL)
@@ -123,7 +123,7 @@ def test_when_the_others_come_later_its_own_cluster_gives_way(hand: Hand, start:
 
 
 @pytest.mark.parametrize("late_s", [0.0, 0.3])
-def test_it_is_killed_while_its_cluster_gives_way(hand: Hand, late_s: float) -> None:
+def test_a_wiped_founder_killed_while_setting_its_new_cluster_aside_still_rejoins(hand: Hand, late_s: float) -> None:
     first, second, third = hand.cluster()
     for node in (second, third):
         node.end(signal.SIGKILL)
@@ -142,7 +142,7 @@ def test_it_is_killed_while_its_cluster_gives_way(hand: Hand, late_s: float) -> 
     assert [kept["keys"] for kept in word(hand.nodes["n1"])["set_aside"]] == [1]
 
 
-def test_two_clusters_of_several_stay_apart(hand: Hand) -> None:
+def test_two_clusters_that_both_have_several_members_stay_separate(hand: Hand) -> None:
     first, second, third = hand.cluster()
     for node in (second, third):
         node.end(signal.SIGKILL)
@@ -163,7 +163,7 @@ def test_two_clusters_of_several_stay_apart(hand: Hand) -> None:
     assert fourth.get("young") == "3"
 
 
-def test_a_first_start_at_the_address_of_a_stranger(hand: Hand) -> None:
+def test_a_new_node_at_the_address_of_another_clusters_member_founds_its_own_cluster(hand: Hand) -> None:
     _, _, third = hand.cluster()
     third.end(signal.SIGKILL)
     hand.places["n9"] = hand.places["n3"]
@@ -174,7 +174,9 @@ def test_a_first_start_at_the_address_of_a_stranger(hand: Hand) -> None:
     assert other.voters() == ["n9"]
 
 
-def test_a_member_that_would_found_anew_names_the_flag_against_it(start: Start, tmp_path: Path) -> None:
+def test_a_founder_without_join_warns_that_losing_its_disk_would_found_a_second_cluster(
+    start: Start, tmp_path: Path
+) -> None:
     hand = Hand(start, tmp_path)
     founder, joiner = hand.start("n1"), hand.start("n2")
     eventually(lambda: f"add --join {hand.places['n2'][1]} " in founder.output(), True)

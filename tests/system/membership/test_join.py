@@ -73,7 +73,7 @@ def said(process: Process, *words: str) -> Callable[[], bool]:
     return lambda: all(word in process.output() for word in words)
 
 
-def test_through_any_member(start: Start) -> None:
+def test_a_node_can_join_through_any_member(start: Start) -> None:
     first, second = cluster(start, 2)
     third = start("n3", "--join", second.ready["gossip"])
     for node in (first, second, third):
@@ -89,7 +89,7 @@ def test_through_any_member(start: Start) -> None:
     assert first.ask("GET", "/status").json["gossip"]["members"]["alive"] == 3
 
 
-def test_through_a_plain_agent(start: Start, start_agent: Callable[[str, str], Agent]) -> None:
+def test_a_node_can_join_through_a_plain_gossip_agent(start: Start, start_agent: Callable[[str, str], Agent]) -> None:
     first = start("n1")
     agent = start_agent("a1", first.ready["gossip"])
     second = start("n2", "--join", agent.address)
@@ -105,7 +105,7 @@ def test_through_a_plain_agent(start: Start, start_agent: Callable[[str, str], A
     assert first.voters() == ["n1", "n2"]
 
 
-def test_who_leaves_is_left_and_never_failed_and_may_come_back(start: Start, tmp_path: Path) -> None:
+def test_a_node_that_leaves_is_shown_as_left_never_as_failed_and_can_rejoin(start: Start, tmp_path: Path) -> None:
     first, second, third = cluster(start, 3)
     assert third.ask("POST", "/leave").json == {"left": True}
     assert third.wait() == 0
@@ -121,7 +121,7 @@ def test_who_leaves_is_left_and_never_failed_and_may_come_back(start: Start, tmp
         eventually(node.gossip, {"n1": "alive", "n2": "alive", "n3": "alive"})
 
 
-def test_who_is_told_to_leave_by_serf_leaves_the_cluster(start: Start, tmp_path: Path) -> None:
+def test_serf_leave_makes_a_node_leave_the_cluster(start: Start, tmp_path: Path) -> None:
     if SERF is None:
         pytest.skip("no `serf` on this machine (Debian: apt-get install serf)")
     first, second, _ = cluster(start, 3)
@@ -134,7 +134,7 @@ def test_who_is_told_to_leave_by_serf_leaves_the_cluster(start: Start, tmp_path:
         eventually(lambda node=node: node.gossip()["n4"], "left")
 
 
-def test_who_is_killed_has_failed_and_keeps_its_vote(start: Start) -> None:
+def test_a_killed_node_is_shown_as_failed_and_remains_a_voter(start: Start) -> None:
     first, second, third = cluster(start, 3)
     third.end(signal.SIGKILL)
     for node in (first, second):
@@ -146,7 +146,7 @@ def test_who_is_killed_has_failed_and_keeps_its_vote(start: Start) -> None:
     assert [each["decision"] for each in decisions(first, second, again)] == ["promote", "promote"]
 
 
-def test_who_is_dead_for_long_enough_is_removed(start: Start, tmp_path: Path) -> None:
+def test_a_node_that_is_dead_longer_than_remove_failed_after_is_removed(start: Start, tmp_path: Path) -> None:
     (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_failed_after_s = 3.0\n")
     told = ("--config", str(tmp_path / "dkv.toml"))
     first = start("n1", *told)
@@ -162,7 +162,7 @@ def test_who_is_dead_for_long_enough_is_removed(start: Start, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("known_by", ["gossip", "disk"])
-def test_all_are_killed_and_find_each_other(start: Start, tmp_path: Path, known_by: str) -> None:
+def test_nodes_find_each_other_again_after_all_were_killed(start: Start, tmp_path: Path, known_by: str) -> None:
     for node in cluster(start, 3):
         node.end(signal.SIGKILL)
     for name in ("n1", "n2", "n3"):
@@ -178,7 +178,7 @@ def test_all_are_killed_and_find_each_other(start: Start, tmp_path: Path, known_
         eventually(node.gossip, {"n1": "alive", "n2": "alive", "n3": "alive"})
 
 
-def test_who_moved_all_its_ports_is_found_again(start: Start, tmp_path: Path) -> None:
+def test_a_node_that_restarts_on_all_new_ports_is_found_again(start: Start, tmp_path: Path) -> None:
     first, second, third = cluster(start, 3)
     third.end(signal.SIGKILL)
     (tmp_path / "n3" / "ports.json").unlink()
@@ -191,7 +191,7 @@ def test_who_moved_all_its_ports_is_found_again(start: Start, tmp_path: Path) ->
     assert moved.get("a") == "1"
 
 
-def test_a_newcomer_that_finds_nobody_says_what_it_wants_and_tries_on(start: Start) -> None:
+def test_a_node_that_joins_a_rest_address_asks_for_the_gossip_address_and_keeps_trying(start: Start) -> None:
     first = start("n1")
     lost = start("n2", "--join", first.ready["rest"], wait=False)
     eventually(said(lost, f"no member answers at {first.ready['rest']}", "--join wants the gossip address"), True)
@@ -200,13 +200,13 @@ def test_a_newcomer_that_finds_nobody_says_what_it_wants_and_tries_on(start: Sta
     assert lost.wait() == 0
 
 
-def test_newcomers_alone_wait_for_a_founder(start: Start) -> None:
+def test_a_joining_node_keeps_waiting_if_no_member_answers(start: Start) -> None:
     first = start("n1", "--join", "127.0.0.1:1", wait=False)
     eventually(said(first, "no member answers at 127.0.0.1:1"), True)
     assert first.child.poll() is None
 
 
-def test_a_directory_that_was_begun_by_joining_never_founds(start: Start) -> None:
+def test_a_node_first_started_with_join_never_founds_a_cluster_after_a_restart(start: Start) -> None:
     """Killed before it was let in, and started again without the flag, it would found a second cluster."""
     nobody = "no member answers at 127.0.0.1:1"
     told = start("n1", "--join", "127.0.0.1:1", wait=False)
@@ -219,7 +219,7 @@ def test_a_directory_that_was_begun_by_joining_never_founds(start: Start) -> Non
     assert "founding" not in again.output()
 
 
-def test_without_the_key_nobody_comes_in(start: Start, tmp_path: Path) -> None:
+def test_a_node_without_the_gossip_key_cannot_join(start: Start, tmp_path: Path) -> None:
     (tmp_path / "key").write_text(KEY)
     keyed = ("--gossip-key", str(tmp_path / "key"))
     first = start("n1", *keyed)
@@ -233,7 +233,7 @@ def test_without_the_key_nobody_comes_in(start: Start, tmp_path: Path) -> None:
     assert friend.gossip() == first.gossip()
 
 
-def test_a_name_that_is_taken(start: Start, tmp_path: Path) -> None:
+def test_a_node_with_the_name_of_a_running_member_is_refused(start: Start, tmp_path: Path) -> None:
     first, second = cluster(start, 2)
     thief = start("n2", "--join", first.ready["gossip"], "--data-dir", str(tmp_path / "thief"), wait=False)
     assert thief.wait() == 2

@@ -12,7 +12,7 @@ from tests.system.releases import released
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", [None, "0.8.0.dev0"], ids=["new", "released"])]
 
 
-def test_a_stranger_at_the_leaders_address_serves_no_client(start, tmp_path, version):
+def test_clients_do_not_use_a_foreign_node_at_their_former_leaders_address(start, tmp_path, version):
     start_stranger, nodes = released(version, start, tmp_path) if version else start, cluster(start, 3)
     addresses, leader = [node.ready["rest"] for node in nodes], leading(nodes)
 
@@ -37,7 +37,7 @@ def test_a_stranger_at_the_leaders_address_serves_no_client(start, tmp_path, ver
     asyncio.run(story())
 
 
-def test_clients_follow_a_cluster_that_was_wiped(start, tmp_path, version):
+def test_clients_switch_to_a_new_cluster_that_replaced_their_wiped_one(start, tmp_path, version):
     start_again, nodes = released(version, start, tmp_path) if version else start, cluster(start, 2)
     addresses = [node.ready["rest"] for node in nodes]
     tasks_client = AsyncClient(addresses, timeout=PATIENCE_S)

@@ -8,7 +8,7 @@ from tests.system.processes import eventually
 pytestmark = pytest.mark.slow
 
 
-def test_the_supervisor_and_a_staying_node_hold_no_more_than_before():
+def test_joins_and_leaves_leak_no_resources_in_the_supervisor_or_a_remaining_node():
     with callers.running(1) as cluster:
         testbed = cluster.testbed
         before = size.holdings(testbed)

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.real_starts
-def test_one_node_keeps_its_data_and_its_identity(start: Start, tmp_path: Path) -> None:
+def test_a_single_node_keeps_its_data_and_identity_across_restarts(start: Start, tmp_path: Path) -> None:
     node = start("n1")
     assert set(node.ready) == {"event", "id", "identity", "cluster", "rest", "gossip", "raft", "pid", "leader"}
     node.put("a", "1")
@@ -37,7 +37,7 @@ def test_one_node_keeps_its_data_and_its_identity(start: Start, tmp_path: Path) 
     assert start("n1").get("a") == "1"
 
 
-def test_a_node_alone_refuses_to_leave(start: Start) -> None:
+def test_the_only_node_of_a_cluster_refuses_to_leave(start: Start) -> None:
     node = start("n1")
     reply = node.ask("POST", "/leave")
     assert (reply.status, reply.json["code"]) == (409, "MEMBERSHIP_REFUSED")
@@ -45,7 +45,7 @@ def test_a_node_alone_refuses_to_leave(start: Start) -> None:
 
 
 @pytest.mark.real_starts
-def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> None:
+def test_a_refused_start_prints_one_line_and_exits_with_code_2(start: Start, tmp_path: Path) -> None:
     start("n1")
     (tmp_path / "file").write_text("")
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -73,7 +73,7 @@ def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> 
 
 
 @pytest.mark.real_starts
-def test_a_file_that_may_not_be_written_is_named_before_the_node_meets_anybody(start: Start, tmp_path: Path) -> None:
+def test_an_unwritable_data_file_is_reported_before_the_node_contacts_any_peer(start: Start, tmp_path: Path) -> None:
     node = start("n1")
     node.put("a", "1")
     eventually((tmp_path / "n1" / "journal").exists, True)
@@ -97,7 +97,7 @@ def test_a_file_that_may_not_be_written_is_named_before_the_node_meets_anybody(s
 
 
 @pytest.mark.real_starts
-def test_a_node_that_cannot_say_that_it_is_ready_serves_all_the_same(tmp_path: Path) -> None:
+def test_a_node_that_cannot_write_its_ready_line_to_stdout_still_runs(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(tmp_path / "n1")]
     command += [word for port in ("rest", "raft", "gossip") for word in (f"--{port}", "127.0.0.1:0")]
     with Path("/dev/full").open("wb") as full, subprocess.Popen(command, stdout=full, stderr=subprocess.PIPE) as node:
@@ -111,7 +111,7 @@ def test_a_node_that_cannot_say_that_it_is_ready_serves_all_the_same(tmp_path: P
 
 
 @pytest.mark.real_starts
-def test_somebody_elses_directory_is_refused(start: Start, tmp_path: Path) -> None:
+def test_the_data_directory_of_another_node_is_refused(start: Start, tmp_path: Path) -> None:
     assert start("n1").end() == 0
     thief = start("n2", "--data-dir", str(tmp_path / "n1"), wait=False)
     assert thief.wait() == 2
@@ -120,7 +120,7 @@ def test_somebody_elses_directory_is_refused(start: Start, tmp_path: Path) -> No
 
 
 @pytest.mark.real_starts
-def test_optimised_python_is_refused() -> None:
+def test_a_node_refuses_to_start_with_python_assertions_disabled() -> None:
     command = [sys.executable, "-O", "-m", "dkv", "serve", "--id", "n1", "--data-dir", "/nowhere"]
     refusal = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert (refusal.returncode, refusal.stdout) == (2, "")
@@ -143,7 +143,7 @@ main()
 
 
 @pytest.mark.real_starts
-def test_a_disk_that_fails_while_a_node_starts_ends_it_as_a_broken_one(tmp_path: Path) -> None:
+def test_a_disk_failure_during_startup_exits_with_code_70(tmp_path: Path) -> None:
     """A traceback and exit code 1 would look like a bug to whoever restarts nodes by their exit code."""
     ports = [flag for door in ("rest", "raft", "gossip") for flag in (f"--{door}", "127.0.0.1:0")]
     command = [sys.executable, "-c", BROKEN_START, "--id", "n1", "--data-dir", str(tmp_path / "n1"), *ports]
@@ -153,7 +153,7 @@ def test_a_disk_that_fails_while_a_node_starts_ends_it_as_a_broken_one(tmp_path:
 
 
 @pytest.mark.real_starts
-def test_three_nodes_serve_at_each_and_survive_kill_9_of_all(start: Start) -> None:
+def test_each_of_three_nodes_serves_and_data_survives_a_sigkill_of_all(start: Start) -> None:
     nodes = cluster(start, 3)
     nodes[0].put("a", "1")
     assert [node.get("a") for node in nodes] == ["1"] * 3
@@ -195,7 +195,7 @@ def digest(node: Process) -> Any:
 
 
 @pytest.mark.real_starts
-def test_leaving_and_being_removed(start: Start) -> None:
+def test_nodes_that_leave_or_are_removed_exit_and_the_last_node_keeps_serving(start: Start) -> None:
     nodes = cluster(start, 3)
     nodes[0].put("a", "1")
     assert nodes[0].settled("POST", "/leave").json == {"left": True}
@@ -228,7 +228,7 @@ def test_a_wiped_node_comes_back_under_a_new_identity(start: Start, tmp_path: Pa
     assert wiped.get("a") == "1"
 
 
-def test_a_node_that_moved_is_found_again(start: Start) -> None:
+def test_a_node_that_restarts_at_a_new_address_is_found_again(start: Start) -> None:
     nodes = cluster(start, 3)
     nodes[2].end()
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -245,7 +245,7 @@ def test_a_node_that_moved_is_found_again(start: Start) -> None:
 
 
 @pytest.mark.real_starts
-def test_garbage_on_the_raft_port_hurts_nobody(start: Start) -> None:
+def test_garbage_on_the_raft_port_does_not_disturb_the_node(start: Start) -> None:
     node = start("n1")
     host, _, port = node.ready["raft"].rpartition(":")
     for garbage in (b"GET / HTTP/1.1\r\n\r\n", b"\x80\x04\x95cos\nsystem\n.", os.urandom(4096)):

@@ -54,7 +54,7 @@ def test_a_node_with_a_certificate_and_tokens_refuses_a_client_that_forgets_http
     assert node.settled("GET", "/readyz").status == 200
 
 
-def test_open_peer_ports_prevent_a_new_cluster_with_tokens_but_not_a_restart(start, flags):
+def test_unprotected_peer_ports_prevent_founding_a_cluster_with_tokens_but_not_a_restart(start, flags):
     as_the_image = ("--advertise", "127.0.0.1", "--raft", "0.0.0.0:0", "--gossip", "0.0.0.0:0", *flags["--token-file"])
     refused = start("n1", *as_the_image, wait=False)
     assert refused.wait() == NodeExit.REFUSED

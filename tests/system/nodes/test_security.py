@@ -48,7 +48,7 @@ def dkv(*words, **environment):
     return done.stdout
 
 
-def test_an_open_cluster_is_closed_node_by_node(start, tmp_path):
+def test_tls_and_tokens_are_enabled_node_by_node_in_a_running_cluster(start, tmp_path):
     nodes, pki, root = cluster(start, 3), Pki(tmp_path / "tls"), tmp_path / "root.token"
     addresses = ",".join(node.ready["rest"] for node in nodes)
     root.write_text(dkv("token", "generate"))

@@ -26,7 +26,7 @@ def client_of(node, **more):
     return Client(node.ready["rest"], timeout=PATIENCE_S, **more)
 
 
-def test_a_restored_cluster_has_all_and_lives_beside_its_origin(start, tmp_path):
+def test_a_restored_cluster_has_all_data_and_runs_beside_the_original(start, tmp_path):
     nodes, file = cluster(start, 2), tmp_path / "file"
     once = {"cmd": "set", "key": "once", "val": "1", "id": "asked-twice"}
     with client_of(nodes[0]) as client:
@@ -85,7 +85,7 @@ def test_a_backup_of_each_format_is_restored(file, start, tmp_path):
     assert answer("recover", "--data-dir", tmp_path / "n2", "--dry-run")["survivor"]["keys"] == len(want["keys"])
 
 
-def test_readers_that_stand_still_hold_nothing_up(start, tmp_path):
+def test_stalled_backup_downloads_block_neither_writes_nor_other_backups(start, tmp_path):
     node, readers = start("n1"), []
     with client_of(node) as client, ExitStack() as stack:
         for number in range(12):  # This is more than the kernel's buffers take.
@@ -109,7 +109,7 @@ def test_readers_that_stand_still_hold_nothing_up(start, tmp_path):
     assert "Traceback" not in node.output()
 
 
-def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(start, tmp_path):
+def test_a_backup_writes_a_checkpoint_only_to_save_bytes_or_to_replace_a_damaged_one(start, tmp_path):
     node = start("n1", "--groups", "1")
     command = ("backup", tmp_path / "file", "-n", node.ready["rest"])
     node.put("large", "x" * 1_000_000)
@@ -128,7 +128,7 @@ def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(
     assert node.ask("GET", "/status").json["integrity"]["repairs"] == 1
 
 
-def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):
+def test_a_backup_over_tls_needs_an_admin_token_and_preserves_the_tokens(start, tmp_path):
     pki, root, file = Pki(tmp_path / "pki"), tmp_path / "root", tmp_path / "file"
     root.write_text("a-root-token-for-this-test")
     node = start("n1", *pki.flags("n1"), "--plain-http", "refuse", "--token-file", str(root), "--groups", "2")
@@ -145,7 +145,7 @@ def test_a_backup_takes_tls_and_an_admin_and_keeps_the_tokens(start, tmp_path):
         assert len(client.get("a")) == 900_000
 
 
-def test_a_backup_does_not_take_the_last_room_of_a_disk(start, tmp_path):
+def test_a_backup_writes_no_checkpoint_if_the_disk_is_nearly_full(start, tmp_path):
     node = start("n1", "--groups", "1", "--fault-port", "0", wait=False)
     port = json.loads(node.child.stdout.readline())["port"]
     node.wait_ready()

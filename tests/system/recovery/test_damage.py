@@ -73,7 +73,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.name.startswith(data)}
 
 
-def test_a_damaged_founder_that_starts_first_waits_for_a_majority_and_then_mends_itself(start: Start, tmp_path: Path):
+def test_a_damaged_founder_that_starts_first_waits_for_a_majority_and_then_repairs_itself(start: Start, tmp_path: Path):
     nodes = cluster(start, 3)
     fill(nodes[0])
     for node in nodes:
@@ -107,7 +107,7 @@ def test_a_damaged_founder_that_starts_first_waits_for_a_majority_and_then_mends
     assert sorted(each["id"] for each in second.ask("GET", "/nodes").json["members"]) == ["n1", "n2", "n3"]
 
 
-def test_a_lone_voter_serves_nothing_and_deletes_nothing(start: Start, tmp_path: Path, brisk):
+def test_a_damaged_single_voter_serves_nothing_and_leaves_its_files_untouched(start: Start, tmp_path: Path, brisk):
     node = start("n1", *brisk)
     fill(node)
     node.end()
@@ -124,7 +124,7 @@ def test_a_lone_voter_serves_nothing_and_deletes_nothing(start: Start, tmp_path:
     assert_whole(start("n1"))
 
 
-def test_a_lone_voter_does_without_a_bad_entry_that_its_checkpoint_covers(start: Start, tmp_path: Path):
+def test_a_single_voter_starts_despite_a_damaged_entry_that_its_checkpoint_covers(start: Start, tmp_path: Path):
     settings = tmp_path / "dkv.toml"
     settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0\n")
     node = start("n1", "--config", str(settings))
@@ -140,7 +140,7 @@ def test_a_lone_voter_does_without_a_bad_entry_that_its_checkpoint_covers(start:
     assert_whole(again)
 
 
-def test_a_node_whose_journal_ends_in_zeros_elects_no_laggard(start: Start, tmp_path: Path):
+def test_a_node_whose_journal_ends_in_zeros_does_not_vote_for_a_lagging_node(start: Start, tmp_path: Path):
     nodes = cluster(start, 3)
     leader = leading(nodes)
     laggard, victim = (node for node in nodes if node is not leader)
@@ -178,7 +178,7 @@ def test_an_idle_node_whose_directory_is_swapped_stops_and_changes_nothing(start
     assert_whole(start("n1"))
 
 
-def test_a_second_node_is_refused_also_without_the_file_lock(start: Start, tmp_path: Path):
+def test_a_second_node_on_the_same_directory_is_refused_even_if_the_lock_file_is_deleted(start: Start, tmp_path: Path):
     node = start("n1")
     (tmp_path / "n1" / "lock").unlink()
     assert start("n1", wait=False).wait() == NodeExit.REFUSED
@@ -188,7 +188,9 @@ def test_a_second_node_is_refused_also_without_the_file_lock(start: Start, tmp_p
 
 
 @pytest.mark.parametrize("knows", [True, False], ids=["marked", "moved while it was down"])
-def test_a_replica_that_has_moved_away_does_not_stop_its_node(start: Start, tmp_path: Path, brisk, knows: bool):
+def test_damaged_files_of_a_replica_that_has_moved_away_do_not_stop_its_node(
+    start: Start, tmp_path: Path, brisk, knows: bool
+):
     nodes = cluster(start, 3, *brisk)
     with Client([node.ready["rest"] for node in nodes], timeout=PATIENCE_S) as client:
         client.set_shards(groups=2, replicas=3)
@@ -217,14 +219,14 @@ def test_a_replica_that_has_moved_away_does_not_stop_its_node(start: Start, tmp_
     assert_whole(again)
 
 
-def test_a_node_that_has_set_its_data_aside_founds_nothing(start: Start, tmp_path: Path):
+def test_a_node_that_has_set_its_data_aside_does_not_found_a_new_cluster(start: Start, tmp_path: Path):
     (tmp_path / "n1" / "set-aside-n1.00000001").mkdir(parents=True)
     node = start("n1", wait=False)
     eventually(lambda: "not admitted yet" in node.output(), True)
     assert "founding" not in node.output()
 
 
-def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tmp_path: Path):
+def test_the_leader_detects_a_data_directory_restored_from_an_old_copy(start: Start, tmp_path: Path):
     settings = tmp_path / "dkv.toml"  # Only this leader will know, so a busy machine must not cause an election.
     settings.write_text(
         "[raft_options]\nelection_timeout_min_s = 9\nelection_timeout_max_s = 10\ncheck_quorum_s = 10\n"
@@ -250,7 +252,7 @@ def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tm
     assert_whole(back)
 
 
-def test_a_running_node_writes_bad_files_anew(start: Start, tmp_path: Path, brisk):
+def test_a_running_node_rewrites_its_damaged_files(start: Start, tmp_path: Path, brisk):
     node, directory = start("n1", *brisk), tmp_path / "n1"
     fill(node)
 
@@ -281,7 +283,7 @@ def test_a_running_node_writes_bad_files_anew(start: Start, tmp_path: Path, bris
     assert_whole(again)
 
 
-def test_a_checkpoint_that_a_joiner_refuses_is_written_anew(start: Start, tmp_path: Path):
+def test_a_damaged_checkpoint_that_a_joiner_refuses_is_rewritten(start: Start, tmp_path: Path):
     settings = tmp_path / "dkv.toml"
     settings.write_text("[raft_options]\ncheckpoint_entries = 20\ncheckpoint_lag = 0.1\nkeep_entries = 2\n")
     founder = start("n1", "--config", str(settings))
@@ -310,7 +312,7 @@ KeyValue.apply = wrongly
 
 
 @pytest.mark.plain
-def test_a_leader_that_a_majority_contradicts_stops_and_mends_itself(start: Start, tmp_path: Path, brisk):
+def test_a_leader_whose_state_differs_from_the_majority_stops_and_repairs_itself(start: Start, tmp_path: Path, brisk):
     (tmp_path / "bug").mkdir()
     (tmp_path / "bug" / "sitecustomize.py").write_text(WRONG_STATE)
     (tmp_path / "bug" / "once").touch()
@@ -338,7 +340,7 @@ def test_a_leader_that_a_majority_contradicts_stops_and_mends_itself(start: Star
     eventually(lambda: status(second)["troubles"], [])
 
 
-def test_a_node_of_several_groups_mends_itself_with_tls_and_tokens(start: Start, tmp_path: Path, brisk):
+def test_a_damaged_node_with_several_groups_repairs_itself_with_tls_and_tokens(start: Start, tmp_path: Path, brisk):
     pki, root = Pki(tmp_path / "pki"), tmp_path / "root"
     root.write_text("a-root-token-for-this-test")
 

@@ -41,7 +41,7 @@ def read_to_end(events):
     return text
 
 
-def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
+def test_only_one_of_three_nodes_restored_from_one_backup_serves_and_the_others_can_join(start, tmp_path):
     restore(start("old"), "n1", "n2", "n3")
     n3 = start("n3")
     watch, _ = n3.connect()
@@ -67,7 +67,7 @@ def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
 
 
 @pytest.mark.parametrize(("write", "groups"), [("key", "1"), ("lock", "1"), ("key", "3")])
-def test_the_node_with_writes_serves_although_it_has_restarted(start, write, groups):
+def test_of_two_restored_nodes_the_one_with_new_writes_serves_even_after_a_restart(start, write, groups):
     restore(start("old"), "n1", "n2")
     n1, n2 = (start(name, "--groups", groups) for name in ("n1", "n2"))
     with Client(n2.ready["rest"], PATIENCE_S) as client:
@@ -80,7 +80,7 @@ def test_the_node_with_writes_serves_although_it_has_restarted(start, write, gro
     eventually(lambda: (yields(n1), yields(n2)), (True, False))
 
 
-def test_a_node_yields_to_the_original_only_if_it_joins_it_and_also_after_a_restart(start, tmp_path):
+def test_a_restored_node_yields_to_the_original_cluster_only_if_it_joins_it(start, tmp_path):
     n1, n2, n3 = cluster(start, 3)
     n3.end()
     (tmp_path / "n3").rename(tmp_path / "n3.lost")
@@ -131,7 +131,7 @@ def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, 
     assert n9.get("colour") == "green"
 
 
-def test_restore_warns_of_the_originals_addresses_in_join(start, tmp_path):
+def test_restore_warns_against_naming_the_original_cluster_in_join(start, tmp_path):
     restore(start("old"))
     advice = dkv("restore", tmp_path / "saved", "--data-dir", tmp_path / "copy").stdout
     assert "If its --join names a running node of the original cluster, this node yields" in advice

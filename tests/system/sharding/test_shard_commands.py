@@ -18,12 +18,12 @@ from tests.system.testbed import PATIENCE_S, Testbed
 @pytest.mark.parametrize(
     "line", ["set", "set --groups 0", "move-slots 256 2", "move-slots 9-3 2", "move-slots 1, 2", "locate \udcff"]
 )
-def test_wrong_usage(line: str) -> None:
+def test_invalid_dkv_shards_commands_exit_with_code_2(line: str) -> None:
     assert CliRunner().invoke(program, ["shards", *line.split()]).exit_code == 2
 
 
 @pytest.mark.slow
-def test_sharding_by_hand(testbed: Testbed) -> None:
+def test_dkv_shards_splits_a_cluster_moves_data_and_reports_a_group_without_a_leader(testbed: Testbed) -> None:
     testbed.verb("up", "3", "-d", "--groups", "1")
     addresses = {member.name: member.rest for member in testbed.survey().members}
 

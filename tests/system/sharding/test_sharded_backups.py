@@ -113,7 +113,7 @@ def slots_without(name, table):
     return [slot for slot in range(SLOTS) if table["slots"][slot] in groups]
 
 
-def test_a_backup_is_one_state_while_transactions_run_and_slots_move(old):
+def test_a_backup_is_a_consistent_snapshot_while_transactions_run_and_slots_move(old):
     for done, machine in old.states:
         [together] = {int(machine.get(key).value) for key in TOGETHER}
         in_turn = [int(machine.get(key).value) for key in IN_TURN]
@@ -127,7 +127,7 @@ def test_a_restored_cluster_is_sharded_again(old, start, tmp_path):
     has_all(start("n1", "--groups", "3"), old)
 
 
-def test_survivors_are_recovered_together(old, start, tmp_path):
+def test_two_surviving_directories_are_recovered_together_into_one_cluster(old, start, tmp_path):
     shutil.copytree(old.home, tmp_path, dirs_exist_ok=True)
     both = ("recover", "--data-dir", tmp_path / "n1", "--data-dir", tmp_path / "n2", "--yes")
     assert "the majority is not lost" in dkv(*both, code=1).stderr
@@ -139,7 +139,7 @@ def test_survivors_are_recovered_together(old, start, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "said"), [("n1", "only an outdated copy"), ("n2", "Nobody has")])
-def test_what_a_survivor_lacks_is_said_first_and_never_left_out_unasked(old, name, said, tmp_path):
+def test_recover_reports_the_slots_that_a_survivor_lacks_and_needs_partial_to_continue(old, name, said, tmp_path):
     directory, lacking = shutil.copytree(old.home / name, tmp_path / name), slots_without(name, old.table)
     recover = ("recover", "--data-dir", directory, "--yes", "--force")
     for command in (recover, ("restore", directory, "--data-dir", tmp_path / "look")):

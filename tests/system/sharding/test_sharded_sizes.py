@@ -9,7 +9,7 @@ from dkv.client import Client, Get, Set
 
 
 @pytest.mark.slow
-def test_a_transaction_over_groups_reads_more_than_an_entry_holds(dkv_cluster: MakeCluster) -> None:
+def test_a_transaction_across_groups_can_read_more_data_than_fits_in_one_log_entry(dkv_cluster: MakeCluster) -> None:
     cluster, value = dkv_cluster(n=1, groups=2), "v" * 2**20
     large = [f"{{large}}{number}" for number in range(4)]
     anchor = next(key for key in "abcdefghij" if cluster.group_of(key) != cluster.group_of(large[0]))

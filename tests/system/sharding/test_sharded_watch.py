@@ -76,7 +76,7 @@ def scanned(node: Process, prefix: str, **options: Any) -> str:
         return scan.token
 
 
-def test_every_change_once_through_sharding_moves_and_a_lost_group(start: Start) -> None:
+def test_a_watch_delivers_every_change_once_through_sharding_moves_and_a_lost_group(start: Start) -> None:
     nodes = cluster(start, 3)
     with ExitStack() as stack:
 
@@ -129,7 +129,7 @@ def test_every_change_once_through_sharding_moves_and_a_lost_group(start: Start)
         assert stories(islice(watch(again, "k", unsharded), len(heard[0]))) == writer.written
 
 
-def test_tokens_that_are_too_old_too_new_or_of_no_group(start: Start) -> None:
+def test_watch_tokens_that_are_too_old_too_new_or_for_an_unknown_group_are_refused(start: Start) -> None:
     node = start("n1")
     order([node], "PATCH", "", {"groups": 2})
     settle([node], 2)

@@ -120,7 +120,7 @@ def test_a_running_cluster_is_sharded_and_every_node_serves_the_whole_api(start)
     eventually(redirects, [(200, True), (200, True), (307, True)])
 
 
-def test_nodes_join_die_and_leave_while_clients_go_on(start, tmp_path):
+def test_clients_keep_working_while_sharded_nodes_join_die_and_leave(start, tmp_path):
     settings = tmp_path / "dkv.toml"
     settings.write_text(
         "groups = 3\nreplicas = 3\n[autopilot]\nreplace_failed_after_s = 3\n"
@@ -155,7 +155,7 @@ def test_nodes_join_die_and_leave_while_clients_go_on(start, tmp_path):
     eventually(lambda: len({str(node.ask("GET", "/hashkv").json["groups"]) for node in nodes}), 1)
 
 
-def test_the_largest_values_move_and_go_into_transactions(start):
+def test_maximum_size_values_work_in_transactions_and_survive_slot_moves(start):
     node = start("n1", "--groups", "2", "--value-bytes-max", str(VALUE_BYTES_MOST))
     settled([node])
     keys, value = [f"{{large}}{number}".ljust(4096, "k") for number in range(2)], "v" * VALUE_BYTES_MOST
@@ -182,7 +182,7 @@ def test_a_token_is_revoked_in_all_groups_at_once(start, tmp_path):
                 app.set(key, "y")
 
 
-def test_a_group_for_each_node_takes_pipelines_shared_calls_and_split_batches(start):
+def test_one_group_per_node_supports_pipelines_shared_calls_and_split_batches(start):
     nodes = cluster(start, 3, "--groups", "per-node", "--replicas", "1")
     eventually(lambda: len(table(nodes[0])["groups"]), 3)
     shards = settled(nodes)

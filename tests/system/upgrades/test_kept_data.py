@@ -14,7 +14,7 @@ ARCHIVES = sorted(KEPT.glob("*.tar.xz"))
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
-def test_all_that_was_written_is_there(archive, tmp_path):
+def test_data_written_by_earlier_versions_is_complete_before_and_after_migration(archive, tmp_path):
     unpack(archive, tmp_path)
     want = json.loads((tmp_path / "want.json").read_text())
     assert len(want["keys"]) >= 8
@@ -30,6 +30,6 @@ def test_all_that_was_written_is_there(archive, tmp_path):
             eventually((tmp_path / "n1" / "journal").exists, True)
 
 
-def test_the_format_of_this_version_is_among_them():
+def test_the_archives_include_the_data_format_of_this_version():
     assert NEWEST in ARCHIVES, "python -m tests.system.kept_data makes it"
     assert NEWEST_SHARDED in ARCHIVES, "python -m tests.system.kept_data --sharded makes it"

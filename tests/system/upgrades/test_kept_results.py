@@ -37,7 +37,7 @@ def version_of(folder):
 
 
 @pytest.mark.parametrize("name", ["chaos", "episodes"])
-def test_a_chaos_run_is_checked_and_reported_again(name):
+def test_a_chaos_run_of_an_earlier_release_can_be_checked_and_reported_again(name):
     report = Path(name, "seed-1", "report.html")
     report.unlink()
     for verb in ("check", "report"):
@@ -47,7 +47,7 @@ def test_a_chaos_run_is_checked_and_reported_again(name):
 
 
 @pytest.mark.parametrize("name", ["chaos", "episodes"])
-def test_the_same_chaos_command_runs_again_in_its_folder(name):
+def test_the_same_chaos_command_runs_again_in_the_folder_of_an_earlier_release(name):
     done = run(*command(name, USERS_FILE))
     assert done.returncode in HAS_NO_VIOLATION, done.stdout
     assert version_of(f"{name}/seed-1") == dkv.__version__
@@ -61,14 +61,14 @@ def test_a_chaos_command_with_other_faults_leaves_the_folder_alone():
 
 
 @pytest.mark.parametrize("name", ["chaos", "episodes"])
-def test_a_chaos_run_is_replayed(name):
+def test_a_chaos_run_of_an_earlier_release_can_be_replayed(name):
     done = run("dkv-harness", "chaos", "--replay", f"{name}/seed-1", "--out", "replay")
     assert done.returncode in HAS_NO_VIOLATION, done.stdout
     assert Path("replay", "verdict.json").exists()
 
 
 @pytest.mark.parametrize(("name", "code"), [("locust", 1), ("measure", 64)])
-def test_the_same_load_test_leaves_its_folder_alone(name, code):
+def test_repeating_a_load_test_does_not_change_the_folder_of_an_earlier_release(name, code):
     before = files_in(name)
     done = run(*command(name, USERS_FILE))
     assert done.returncode == code, done.stdout
@@ -76,7 +76,7 @@ def test_the_same_load_test_leaves_its_folder_alone(name, code):
 
 
 @pytest.mark.parametrize("name", ["locust", "measure"])
-def test_a_load_test_is_a_baseline_for_a_new_one(name):
+def test_a_load_test_of_an_earlier_release_can_be_compared_with_a_new_one(name):
     done = run(*command(name, USERS_FILE, "new"))
     assert done.returncode == 0, done.stdout
     told = run("dkv-harness", "compare", name, "new").stdout

@@ -34,7 +34,9 @@ def level(node: Process) -> int:
     return node.ask("GET", "/status").json["feature_level"]
 
 
-def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, tmp_path: Path) -> None:
+def test_a_node_can_be_downgraded_only_until_all_nodes_have_run_the_new_version_together(
+    start: Start, tmp_path: Path
+) -> None:
     start_old = released("0.1.0", start, tmp_path)
     old = start_old("n1")
     assert old.ask("GET", "/status").json["version"] == "0.1.0"
@@ -74,7 +76,7 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, tmp_
 
 
 @pytest.mark.parametrize(("groups", "level_before"), [(1, 2), (3, 3)])
-def test_an_upgraded_node_converts_its_log_and_goes_back_only_by_joining_empty(
+def test_an_upgraded_node_converts_its_log_and_can_be_downgraded_only_by_rejoining_empty(
     start: Start, tmp_path: Path, groups: int, level_before: int
 ) -> None:
     start_old = released("0.5.0.dev0", start, tmp_path)
@@ -119,7 +121,7 @@ def test_an_upgraded_node_converts_its_log_and_goes_back_only_by_joining_empty(
         assert {key: nodes["n1"].get(key) for key in written} == written
 
 
-def test_a_node_mends_itself_among_older_members(start: Start, tmp_path: Path) -> None:
+def test_a_damaged_node_repairs_itself_among_members_of_an_older_version(start: Start, tmp_path: Path) -> None:
     nodes = cluster(released("0.5.0.dev0", start, tmp_path), 3)
     nodes[0].put("kept", "1")
     assert nodes[0].end() == 0
@@ -130,7 +132,9 @@ def test_a_node_mends_itself_among_older_members(start: Start, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("groups", [1, 3])
-def test_ids_become_each_tokens_own_and_keep_their_answers(start: Start, tmp_path: Path, groups: int) -> None:
+def test_request_ids_become_scoped_to_each_token_after_an_upgrade_and_keep_their_answers(
+    start: Start, tmp_path: Path, groups: int
+) -> None:
     (tmp_path / "token").write_text(root := "r" * 20)
     flags = ("--token-file", str(tmp_path / "token"), "--anonymous", "allow")
     nodes = cluster(released("0.5.0.dev0", start, tmp_path), 2, *flags)
@@ -174,7 +178,9 @@ with dkv.client.Client(sys.argv[1], timeout=60) as client:
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_marks_and_packed_ids_wait_for_the_last_old_node(start: Start, tmp_path: Path, groups: int) -> None:
+def test_new_request_id_formats_are_enabled_only_after_the_last_old_node_is_upgraded(
+    start: Start, tmp_path: Path, groups: int
+) -> None:
     nodes = cluster(released("0.7.0.dev0", start, tmp_path), 2)
     addresses, answers = [node.ready["rest"] for node in nodes], dict[str, Any]()
 
@@ -230,7 +236,9 @@ with Client(sys.argv[1], timeout=60) as client:
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_gets_have_ids_only_after_the_last_old_node(start: Start, tmp_path: Path, groups: int) -> None:
+def test_gets_carry_request_ids_only_after_the_last_old_node_is_upgraded(
+    start: Start, tmp_path: Path, groups: int
+) -> None:
     nodes = cluster(released("0.8.0.dev0", start, tmp_path), 2)
     addresses = [node.ready["rest"] for node in nodes]
 

@@ -13,13 +13,13 @@ from tests.system.releases import COMMITS, archive, unpacked
 
 @pytest.mark.parametrize("version", COMMITS)
 @pytest.mark.slow
-def test_each_commit_is_of_its_version(tmp_path: Path, version: str) -> None:
+def test_each_pinned_release_commit_has_the_expected_version_number(tmp_path: Path, version: str) -> None:
     public = version.partition("+")[0]
     assert f'__version__ = "{public}"' in (unpacked(version, tmp_path) / "dkv" / "__init__.py").read_text()
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
-def test_a_clone_without_the_history_skips_and_says_how_to_get_it(
+def test_a_shallow_clone_skips_upgrade_tests_and_says_how_to_fetch_the_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     subprocess.run(["git", "init", "--quiet", tmp_path], check=True)

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("version", ["0.13.0", "0.14.0"])
 @pytest.mark.parametrize(("groups", "leader"), [(1, "n1"), (2, "n2")])
-def test_a_rolling_upgrade_with_a_join_and_a_leave(start, tmp_path, groups, leader, version):
+def test_a_rolling_upgrade_with_a_join_and_a_leave_loses_no_write(start, tmp_path, groups, leader, version):
     """n1 is upgraded first. The joiner has the version that the leader does not have."""
     start_old = released(version, start, tmp_path)
     nodes = {node.name: node for node in cluster(start_old, 3)}

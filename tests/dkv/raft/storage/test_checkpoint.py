@@ -52,14 +52,14 @@ def store_fixture(tmp_path):
 
 @settings(max_examples=30, derandomize=True, deadline=None)
 @given(blocks=st.lists(st.binary(max_size=5000), max_size=8))
-def test_what_was_written_is_read(tmp_path_factory, blocks):
+def test_a_written_checkpoint_reads_back_with_the_same_header_and_blocks(tmp_path_factory, blocks):
     store = FileCheckpoints(tmp_path_factory.mktemp("c"), "c", 1)
     write(store, 50, blocks)
     assert store.headers() == [header(50)]
     assert content(store, 50) == blocks
 
 
-def test_nothing_is_visible_before_the_end(store, tmp_path):
+def test_a_checkpoint_is_listed_only_after_it_is_finished(store, tmp_path):
     writer = store.create(header(50))
     writer.add(b"block")
     assert store.headers() == []
@@ -70,14 +70,14 @@ def test_nothing_is_visible_before_the_end(store, tmp_path):
     assert indexes(store) == [50]
 
 
-def test_an_aborted_one_leaves_nothing(store, tmp_path):
+def test_an_aborted_checkpoint_or_snapshot_leaves_no_file(store, tmp_path):
     for begun in (store.create(header(50)), store.receive()):
         begun.abort()
         begun.abort()
     assert os.listdir(tmp_path) == []
 
 
-def test_newest_first_and_groups_apart(store, tmp_path):
+def test_checkpoints_are_listed_newest_first_and_separately_for_each_group(store, tmp_path):
     for index in (50, 700, 60):
         write(store, index)
     other = FileCheckpoints(tmp_path, "c", 11)
@@ -87,14 +87,14 @@ def test_newest_first_and_groups_apart(store, tmp_path):
     assert indexes(store) == [700, 60, 50]
 
 
-def test_discarded_ones_are_gone_and_no_others(store):
+def test_discard_deletes_only_the_given_checkpoints(store):
     for index in (50, 60, 70):
         write(store, index)
     store.discard([50, 70, 999])
     assert indexes(store) == [60]
 
 
-def test_what_a_crash_left_unfinished_goes_at_the_next_start(store, tmp_path):
+def test_a_groups_unfinished_checkpoint_files_are_deleted_at_its_next_start(store, tmp_path):
     write(store, 50)
     for begun in (store.create(header(60)), store.receive()):
         begun._part._close()
@@ -105,7 +105,7 @@ def test_what_a_crash_left_unfinished_goes_at_the_next_start(store, tmp_path):
     assert os.listdir(tmp_path) == ["checkpoint-1-50"]
 
 
-def test_an_open_file_outlives_its_name(store):
+def test_an_open_checkpoint_stays_readable_after_it_is_discarded(store):
     write(store, 50)
     write(store, 60)
     file = store.open(50)
@@ -137,7 +137,7 @@ def iter_chunks(file, chunk_bytes):
         yield chunk
 
 
-def test_a_snapshot_arrives_in_chunks(store, tmp_path):
+def test_a_snapshot_received_in_chunks_becomes_a_checkpoint_when_finished(store, tmp_path):
     write(store, 50)
     (tmp_path / "there").mkdir()
     there = FileCheckpoints(tmp_path / "there", "c", 1)
@@ -162,7 +162,7 @@ def test_a_snapshot_arrives_in_chunks(store, tmp_path):
         lambda data: b"\x80\x02]q\x00." + data,
     ],
 )
-def test_a_damaged_snapshot_leaves_nothing(store, tmp_path, damage):
+def test_a_damaged_snapshot_is_refused_and_leaves_no_file(store, tmp_path, damage):
     write(store, 50)
     (tmp_path / "there").mkdir()
     sink = FileCheckpoints(tmp_path / "there", "c", 1).receive()
@@ -173,7 +173,7 @@ def test_a_damaged_snapshot_leaves_nothing(store, tmp_path, damage):
 
 
 @pytest.mark.parametrize(("cluster", "group"), [("another", 1), ("c", 2)])
-def test_a_snapshot_of_something_else_is_refused(store, tmp_path, cluster, group):
+def test_a_snapshot_of_another_group_or_cluster_is_refused(store, tmp_path, cluster, group):
     write(store, 50)
     (tmp_path / "there").mkdir()
     sink = FileCheckpoints(tmp_path / "there", cluster, group).receive()
@@ -183,7 +183,7 @@ def test_a_snapshot_of_something_else_is_refused(store, tmp_path, cluster, group
     assert os.listdir(tmp_path / "there") == []
 
 
-def test_a_snapshot_cannot_bring_a_foreign_pickle_into_the_log(store, tmp_path):
+def test_a_snapshot_whose_base_entry_holds_an_arbitrary_pickle_is_refused(store, tmp_path):
     (tmp_path / "there").mkdir()
     base = (Entry(NO_OP, 49, 3), Entry(b"\x02cos\nsystem\n(S'true'\ntR.", 50, 4))
     writer = store.create(CheckpointHeader("c", 1, *base, (A,)))
@@ -200,7 +200,7 @@ def test_a_snapshot_cannot_bring_a_foreign_pickle_into_the_log(store, tmp_path):
 
 @settings(max_examples=scaled(300), derandomize=True, deadline=None)
 @given(data=st.data())
-def test_no_flipped_bit_and_no_cut_goes_unnoticed(tmp_path_factory, data):
+def test_any_flipped_bit_or_truncation_of_a_checkpoint_is_detected(tmp_path_factory, data):
     directory = tmp_path_factory.mktemp("c")
     store = FileCheckpoints(directory, "c", 1)
     write(store, 50)
@@ -213,7 +213,7 @@ def test_no_flipped_bit_and_no_cut_goes_unnoticed(tmp_path_factory, data):
         content(store, 50)
 
 
-def test_blocks_in_another_order_are_found_at_the_end(store, tmp_path):
+def test_reordered_checkpoint_blocks_fail_the_final_checksum(store, tmp_path):
     write(store, 50, [b"one--", b"two--"])
     path = tmp_path / "checkpoint-1-50"
     data, start, size_bytes = path.read_bytes(), len(encode_start(header(50))), RECORD.size + 5
@@ -227,7 +227,7 @@ def test_blocks_in_another_order_are_found_at_the_end(store, tmp_path):
     file.close()
 
 
-def test_a_short_file_is_found_without_reading_its_blocks(store, tmp_path):
+def test_a_truncated_checkpoint_is_detected_without_reading_its_blocks(store, tmp_path):
     for index in (50, 60):
         write(store, index)
     path = tmp_path / "checkpoint-1-60"
@@ -235,13 +235,13 @@ def test_a_short_file_is_found_without_reading_its_blocks(store, tmp_path):
     assert indexes(store) == [50]
 
 
-def test_a_file_under_another_index_is_none(store, tmp_path):
+def test_a_checkpoint_file_renamed_to_another_index_is_not_listed(store, tmp_path):
     write(store, 50)
     os.rename(tmp_path / "checkpoint-1-50", tmp_path / "checkpoint-1-51")
     assert store.headers() == []
 
 
-def test_an_unknown_format_is_damage(store, tmp_path):
+def test_a_checkpoint_with_an_unknown_format_number_is_treated_as_corrupt(store, tmp_path):
     write(store, 50)
     path = tmp_path / "checkpoint-1-50"
     data = bytearray(path.read_bytes())
@@ -262,7 +262,7 @@ def test_a_damaged_checkpoint_is_deleted_only_once_a_newer_one_is_there(store, t
     assert os.listdir(tmp_path) == ["checkpoint-1-60"]
 
 
-def test_a_length_beyond_reason_is_refused_before_it_is_read(store, tmp_path):
+def test_an_oversized_block_length_is_refused_before_the_block_is_read(store, tmp_path):
     write(store, 50, [b"block"])
     path = tmp_path / "checkpoint-1-50"
     data = bytearray(path.read_bytes())
@@ -273,7 +273,7 @@ def test_a_length_beyond_reason_is_refused_before_it_is_read(store, tmp_path):
         content(store, 50)
 
 
-def test_a_block_beyond_reason_is_a_bug(store):
+def test_writing_an_oversized_block_fails_an_assertion(store):
     writer = store.create(header(50))
     with pytest.raises(AssertionError, match="at most"):
         writer.add(bytes(RECORD_BYTES_MAX + 1))
@@ -292,7 +292,7 @@ def failing(code):
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
 @pytest.mark.parametrize(("where", "what"), [("write_all", files), ("fsync", os), ("rename", os), ("open", os)])
-def test_a_full_disk_leaves_nothing_behind(store, tmp_path, monkeypatch, code, where, what):
+def test_a_checkpoint_write_on_a_full_disk_leaves_no_partial_file(store, tmp_path, monkeypatch, code, where, what):
     write(store, 40)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(what, where, failing(code))
@@ -304,7 +304,9 @@ def test_a_full_disk_leaves_nothing_behind(store, tmp_path, monkeypatch, code, w
 
 
 @pytest.mark.parametrize(("where", "what"), [("write_all", files), ("fsync", os)])
-def test_a_full_disk_while_receiving(store, tmp_path, monkeypatch, where, what):
+def test_receiving_a_snapshot_on_a_full_disk_raises_disk_full_and_leaves_no_file(
+    store, tmp_path, monkeypatch, where, what
+):
     write(store, 50)
     (tmp_path / "there").mkdir()
     there = FileCheckpoints(tmp_path / "there", "c", 1)
@@ -322,7 +324,7 @@ def receive(sink, data):
 
 
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE])
-def test_without_a_descriptor_nothing_is_harmed_and_later_it_goes_on(store, tmp_path, code):
+def test_checkpoint_operations_can_be_retried_after_running_out_of_file_descriptors(store, tmp_path, code):
     write(store, 40)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "open", failing(code))
@@ -334,7 +336,7 @@ def test_without_a_descriptor_nothing_is_harmed_and_later_it_goes_on(store, tmp_
     assert indexes(store) == [50, 40]
 
 
-def test_a_disk_that_fails_is_fatal(store, tmp_path, monkeypatch):
+def test_an_io_error_while_syncing_a_checkpoint_is_fatal(store, tmp_path, monkeypatch):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fsync", failing(errno.EIO))
         with pytest.raises(FatalError, match="contents are unknown"):
@@ -342,7 +344,7 @@ def test_a_disk_that_fails_is_fatal(store, tmp_path, monkeypatch):
     assert os.listdir(tmp_path) == []
 
 
-def test_the_layout_is_the_documented_one(store, tmp_path):
+def test_the_checkpoint_file_layout_matches_the_documented_bytes(store, tmp_path):
     """A golden prefix: changing the format without changing its number must fail here."""
     write(store, 50, [b"block"])
     data = (tmp_path / "checkpoint-1-50").read_bytes()
@@ -356,7 +358,7 @@ def test_the_layout_is_the_documented_one(store, tmp_path):
 # ---- points
 
 
-def test_the_points_of_a_checkpoint_and_of_a_snapshot(tmp_path):
+def test_checkpoint_and_snapshot_fault_points_are_hit_in_order_around_the_rename(tmp_path):
     passed = []
 
     def hit(name):

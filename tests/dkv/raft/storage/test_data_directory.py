@@ -31,14 +31,14 @@ class Notes(OsFiles):
             )
 
 
-def test_every_directory_that_was_made_is_durable_in_its_parent(tmp_path: Path) -> None:
+def test_make_directory_syncs_the_parent_of_every_directory_it_creates(tmp_path: Path) -> None:
     files = Notes(tmp_path)
     make_directory(files, tmp_path / "a" / "b" / "data")
     assert files.synced == [(".", ["a"]), ("a", ["b"]), ("a/b", ["data"])]
     assert (tmp_path / "a" / "b" / "data").stat().st_mode & 0o777 == 0o700
 
 
-def test_one_whose_maker_was_killed_is_made_durable_by_the_next_start(tmp_path: Path) -> None:
+def test_a_directory_left_unsynced_by_a_killed_start_is_synced_by_the_next_start(tmp_path: Path) -> None:
     (tmp_path / "a" / "b").mkdir(parents=True)
     files = Notes(tmp_path)
     make_directory(files, tmp_path / "a" / "b" / "data")
@@ -48,7 +48,9 @@ def test_one_whose_maker_was_killed_is_made_durable_by_the_next_start(tmp_path: 
     assert files.synced == [("a/b", ["data"])]
 
 
-def test_the_logs_name_is_durable_after_each_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_start_syncs_the_data_directory_after_the_log_files_exist(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     files = Notes(tmp_path)
     monkeypatch.setattr("dkv.raft.storage.storage.files_of", lambda faults: files)
     for _ in range(2):
@@ -72,7 +74,9 @@ def test_the_logs_name_is_durable_after_each_start(tmp_path: Path, monkeypatch: 
         ("\0", "embedded null"),
     ],
 )
-def test_a_directory_that_cannot_be_one_is_told_in_a_sentence(tmp_path: Path, directory: str, says: str) -> None:
+def test_an_unusable_data_directory_path_gives_a_startup_error_not_a_damage_report(
+    tmp_path: Path, directory: str, says: str
+) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "dangling").symlink_to("nowhere")
     (tmp_path / "loop").symlink_to("loop")
@@ -81,7 +85,7 @@ def test_a_directory_that_cannot_be_one_is_told_in_a_sentence(tmp_path: Path, di
     assert "damaged" not in str(refusal.value)
 
 
-def test_what_a_node_cannot_use_is_named_and_nothing_is_left_there(tmp_path: Path) -> None:
+def test_check_access_names_the_unusable_file_and_leaves_no_files_behind(tmp_path: Path) -> None:
     check_access(tmp_path / "missing")
     check_access(tmp_path)
     for name in ("lock", "log.db", "log.db-wal"):

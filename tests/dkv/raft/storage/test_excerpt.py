@@ -31,7 +31,7 @@ def chunks_of(excerpt, size_bytes):
 
 
 @pytest.mark.parametrize("size_bytes", [3, 8, 17, 1 << 20])
-def test_all_comes_in_chunks_of_any_size_also_after_the_checkpoint_was_replaced(store, size_bytes):
+def test_an_excerpt_streams_in_any_chunk_size_even_after_its_checkpoint_is_discarded(store, size_bytes):
     excerpt = Excerpt(store.open(1), [Entry(command, index, 1) for index, command in enumerate(COMMANDS, 2)])
     store.discard([1])
     chunks, records = list(chunks_of(excerpt, size_bytes)), Records()
@@ -40,7 +40,7 @@ def test_all_comes_in_chunks_of_any_size_also_after_the_checkpoint_was_replaced(
     assert all(0 < len(chunk) <= size_bytes for chunk in chunks)
 
 
-def test_each_changed_bit_and_a_block_of_zeros_are_found(store, tmp_path):
+def test_an_excerpt_detects_any_flipped_bit_or_zeroed_range_in_its_checkpoint(store, tmp_path):
     path = tmp_path / "checkpoint-1-1"
     data = path.read_bytes()
     with closing(store.open(1)) as file:

@@ -35,14 +35,14 @@ def buffer_with(last_index, commit_index=1):
         ("beyond the log's end", lambda log: log.set_commit_index(11)),
     ],
 )
-def test_a_broken_law_is_an_assertion_with_a_diagnosis(broken, call):
+def test_violating_a_raft_invariant_in_the_log_buffer_fails_an_explanatory_assertion(broken, call):
     log = buffer_with(10, commit_index=5)
     log.set_hard_state(3, "a")
     with pytest.raises(AssertionError, match=broken):
         call(log)
 
 
-def test_calls_fold_into_one_cut_and_one_append():
+def test_buffered_truncations_and_appends_merge_into_one_truncation_and_one_append():
     log = buffer_with(10)
     log.append(entry(11))
     log.truncate_from(9)
@@ -55,7 +55,7 @@ def test_calls_fold_into_one_cut_and_one_append():
     assert log.state.last_index == 11
 
 
-def test_a_second_cut_goes_deeper():
+def test_repeated_truncations_merge_into_the_one_with_the_lowest_index():
     log = buffer_with(10)
     log.truncate_from(9)
     log.truncate_from(7)
@@ -64,20 +64,20 @@ def test_a_second_cut_goes_deeper():
     assert (log.change().kept_index, log.change().entries) == (5, [])
 
 
-def test_a_cut_of_what_was_only_buffered_touches_no_row():
+def test_truncating_only_buffered_entries_changes_nothing_on_disk():
     log = buffer_with(10)
     log.append(entry(11))
     log.truncate_from(11)
     assert (log.change().kept_index, log.change().entries) == (10, [])
 
 
-def test_the_same_hard_state_is_nothing_to_write():
+def test_setting_an_unchanged_term_and_vote_causes_no_write():
     log = buffer_with(10)
     log.set_hard_state(0, None)
     assert not log.end_turn()
 
 
-def test_a_commit_index_waits_for_company_but_not_for_ever():
+def test_a_new_commit_index_alone_is_written_only_after_a_bounded_number_of_turns():
     log = buffer_with(10)
     log.set_commit_index(7)
     assert [log.end_turn() for _ in range(COMMIT_INDEX_TURNS_MAX)] == [False] * (COMMIT_INDEX_TURNS_MAX - 1) + [True]
@@ -87,7 +87,7 @@ def test_a_commit_index_waits_for_company_but_not_for_ever():
     assert not any(log.end_turn() for _ in range(2 * COMMIT_INDEX_TURNS_MAX))
 
 
-def test_the_log_is_not_loaded_over_unwritten_changes():
+def test_loading_the_log_with_unwritten_changes_fails_an_assertion():
     log = buffer_with(10)
     log.append(entry(11))
     with pytest.raises(AssertionError, match="loaded once"):
@@ -111,7 +111,7 @@ def test_the_log_is_not_loaded_over_unwritten_changes():
         ),
     ],
 )
-def test_what_a_commit_will_do(change_kinds, calls):
+def test_change_kinds_lists_the_pending_changes_until_they_are_written(change_kinds, calls):
     log = buffer_with(10)
     for call in calls:
         call(log)

@@ -85,7 +85,7 @@ def execute(directory, statement):
         return database.execute(statement).fetchall()
 
 
-def test_a_new_directory_begins_with_the_journal_and_logs_nothing(tmp_path, caplog):
+def test_a_new_directory_uses_the_journal_format_and_emits_no_log_message(tmp_path, caplog):
     with caplog.at_level(logging.INFO), closing(Storage(tmp_path)) as storage:
         assert (storage.identity, storage.groups, files_in(tmp_path)) == (None, (), {})
         storage.write_identity(b"n1")
@@ -96,7 +96,7 @@ def test_a_new_directory_begins_with_the_journal_and_logs_nothing(tmp_path, capl
 
 @pytest.mark.parametrize("in_memory", [True, False])
 @pytest.mark.parametrize("origin", ["killed", "stopped"])
-def test_an_old_log_is_converted_once_and_whole(origin, in_memory, request, monkeypatch, caplog):
+def test_an_old_sqlite_log_is_converted_completely_and_only_once(origin, in_memory, request, monkeypatch, caplog):
     directory = request.getfixturevalue(origin)
     log_database.marker.cache_clear()
     if in_memory:
@@ -111,14 +111,14 @@ def test_an_old_log_is_converted_once_and_whole(origin, in_memory, request, monk
     assert marked_identity(directory, OS_FILES) == b"n1"
 
 
-def test_a_missing_temporary_directory_is_no_damage(stopped, monkeypatch):
+def test_a_missing_temporary_directory_during_conversion_asks_to_set_tmpdir(stopped, monkeypatch):
     monkeypatch.setattr(log_database, "IN_MEMORY_BYTES_MAX", -1)
     monkeypatch.setattr("tempfile.tempdir", str(stopped / "missing"))
     refusal(stopped, StartupError, "set TMPDIR")
 
 
 @pytest.mark.plain
-def test_a_long_log_is_split_into_segments(killed, monkeypatch):
+def test_conversion_splits_a_long_log_into_segments(killed, monkeypatch):
     monkeypatch.setattr(log_files, "PORTION_ENTRIES", 3)
     monkeypatch.setattr(log_files, "SEGMENT_BYTES", 5000)
     assert loaded(killed) == WHOLE
@@ -145,20 +145,20 @@ def test_a_long_log_is_split_into_segments(killed, monkeypatch):
         "PRAGMA application_id = 5",
     ],
 )
-def test_a_changed_row_is_damage(stopped, damage):
+def test_a_modified_row_in_an_old_sqlite_log_is_reported_as_damage(stopped, damage):
     execute(stopped, damage)
     refusal(stopped, Damaged, r"log\.db .*--join")
 
 
 @pytest.mark.parametrize("at", [0, 50, PAGE_BYTES, 5 * PAGE_BYTES])
 @pytest.mark.parametrize("filler", [b"\xa5", b"\0", b""])
-def test_a_file_that_ends_badly_is_damage(stopped, at, filler):
+def test_an_old_sqlite_log_with_a_truncated_or_overwritten_end_is_reported_as_damage(stopped, at, filler):
     data = files_in(stopped)["log.db"]
     lay(stopped, {"log.db": data[: at or 1] + filler * (len(data) - at)})
     refusal(stopped, Damaged, r"log\.db")
 
 
-def test_a_flipped_bit_is_harmless_or_refused(stopped, tmp_path):
+def test_a_flipped_bit_in_an_old_sqlite_log_is_harmless_or_refused(stopped, tmp_path):
     data, rng, outcomes = files_in(stopped)["log.db"], random.Random(1), set()
     heads = [page + at for page in range(0, len(data), PAGE_BYTES) for at in (0, 4, 9)]
     for at in [*range(16, 112, 3), *heads, *rng.sample(range(len(data)), 20)]:
@@ -184,7 +184,7 @@ def test_a_wal_without_its_database_is_damage(killed):
     refusal(killed, Damaged, r"log\.db is missing or empty")
 
 
-def test_a_block_that_cannot_be_read_is_damage(killed):
+def test_an_unreadable_block_in_the_sqlite_wal_is_reported_as_damage(killed):
     files = MemoryFiles()
     for name, data in files_in(killed).items():
         files.damage(name, data)
@@ -193,7 +193,7 @@ def test_a_block_that_cannot_be_read_is_damage(killed):
         storage_on(files)
 
 
-def test_segments_without_journal_and_marker_are_damage_and_no_new_directory(tmp_path):
+def test_segments_without_journal_and_log_db_are_damage_rather_than_a_new_directory(tmp_path):
     with closing(Storage(tmp_path)) as storage:
         storage.write_identity(b"n1")
     for name in ("journal", "log.db"):
@@ -201,7 +201,7 @@ def test_segments_without_journal_and_marker_are_damage_and_no_new_directory(tmp
     refusal(tmp_path, Damaged, "journal is missing")
 
 
-def test_files_of_others_are_refused(stopped, tmp_path):
+def test_a_database_of_a_newer_dkv_or_of_another_program_is_refused(stopped, tmp_path):
     execute(stopped, "PRAGMA user_version = 5")
     refusal(stopped, StartupError, "newer dkv")
     execute(lay(tmp_path / "other", {}), "CREATE TABLE orders (id)")
@@ -225,7 +225,7 @@ def test_a_torn_wal_is_read_as_sqlite_reads_it(killed, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_start_may_end_at_any_step():
+def test_log_conversion_survives_an_interruption_at_any_step():
     ends = {f"conversions ended by a {end}" for end in conversion.ENDS}
     assert set(conversion.run(range(len(conversion.ORIGINS)))) == {*ends, "merged databases"}
 
@@ -241,7 +241,7 @@ def test_a_start_may_end_at_any_step():
         ("_rename", "files.fsync_directory(directory)", "pass"),
     ],
 )
-def test_a_conversion_that_leaves_a_step_out_is_found(function, old, new, monkeypatch):
+def test_the_conversion_simulation_detects_a_mutant_that_skips_a_step(function, old, new, monkeypatch):
     mutant = edit(log_creation, function, (old, new))
     monkeypatch.setattr(log_creation, function, mutant.make(getattr(log_creation, function)))
     with pytest.raises((Violation, StartupError, sqlite3.DatabaseError)):

@@ -12,10 +12,10 @@ EXERCISED = {
 }
 
 
-def test_a_start_gives_the_last_commit_or_one_in_flight():
+def test_a_restart_after_a_crash_recovers_the_last_commit_or_the_commit_in_flight():
     assert set(crashes.run(SEEDS, damages=False)) == EXERCISED
 
 
-def test_one_damage_is_harmless_or_found():
+def test_a_single_corruption_after_a_crash_is_harmless_or_detected():
     damages = {"damages found", "harmless damages", "repairs", "foreign files", "swapped directories"}
     assert set(crashes.run(SEEDS, damages=True)) == EXERCISED | damages

@@ -53,7 +53,7 @@ def test_a_checkpoint_must_cover_them_and_lie_in_the_log(terms, commit_index, ch
         assert recovery_point(kept, [header(1, *checkpoint)]).applied_index == checkpoint[0]
 
 
-def test_a_bad_bit_costs_a_segment_at_most_the_entry_that_it_hit():
+def test_a_flipped_bit_in_a_segment_loses_at_most_the_entry_containing_it():
     runs = [(1, [entry(index) for index in range(4)]), (2, [*GENESIS, Entry(bytes(300), 2, 1)])]
     manifest = Manifest(3, 7, 0, (0, 0), b"n1", {1: GroupState(1, None, 0, VOTERS, 0, 3)}, {})
     data, entries = segments.encode(manifest, runs, FORMAT), {(group, each) for group, run in runs for each in run}
@@ -104,7 +104,7 @@ def start(directory):
 
 @pytest.mark.parametrize(("file_format", "covered"), [(FORMAT, range(2, 7)), (FIRST_FORMAT, range(2, 5))])
 @pytest.mark.parametrize("index", [2, 4, 5, 6, 7, 9])
-def test_a_bad_bit_in_a_covered_entry_loses_nothing(tmp_path, file_format, covered, index):
+def test_a_flipped_bit_in_an_entry_covered_by_a_checkpoint_loses_no_data(tmp_path, file_format, covered, index):
     """An older format has one checksum for a segment, so the checkpoint has to cover all of its entries."""
     write(tmp_path, file_format)
     flip(tmp_path, 2, index)

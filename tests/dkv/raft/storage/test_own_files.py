@@ -92,7 +92,7 @@ def test_a_swapped_directory_is_not_changed(tmp_path, how, write):
         assert (storage.identity, len(storage.entries(1))) == (b"ours", 3)
 
 
-def test_commits_between_two_checks_go_to_the_directory_that_was_locked(tmp_path, monkeypatch):
+def test_commits_before_a_directory_swap_is_detected_go_to_the_original_directory(tmp_path, monkeypatch):
     other, path, moved = theirs(tmp_path, JOURNAL), tmp_path / "ours", tmp_path / "moved"
     before = contents_of(other)
     with opened(path) as storage:
@@ -126,7 +126,7 @@ def test_a_swap_right_behind_the_check_changes_nothing_either(tmp_path):
 
 @pytest.mark.parametrize("write", ["commit", "roll", "scrub", "identity"])
 @pytest.mark.parametrize("put", [shutil.copyfile, shutil.move])
-def test_a_log_that_is_put_over_a_running_one_is_not_changed(tmp_path, put, write):
+def test_another_nodes_log_files_placed_over_a_running_log_are_not_modified(tmp_path, put, write):
     other, path = theirs(tmp_path), tmp_path / "ours"
     before = {name: data for name, data in contents_of(other).items() if name != "lock"}
     with opened(path) as storage:
@@ -138,7 +138,7 @@ def test_a_log_that_is_put_over_a_running_one_is_not_changed(tmp_path, put, writ
     assert before.items() <= contents_of(path).items()
 
 
-def test_a_database_that_is_moved_over_a_running_one_is_not_changed(tmp_path):
+def test_another_nodes_database_moved_into_a_running_nodes_directory_is_not_modified(tmp_path):
     database = theirs(tmp_path, SQLITE) / "log.db"
     before = database.read_bytes()
     with opened(tmp_path / "ours") as storage:
@@ -158,7 +158,7 @@ def test_a_database_that_is_moved_over_a_running_one_is_not_changed(tmp_path):
         (SQLITE, JOURNAL, "[js]*"),
     ],
 )
-def test_a_start_refuses_the_files_of_two_logs_and_changes_none(tmp_path, level, other_level, pattern):
+def test_a_start_refuses_a_directory_mixing_two_nodes_logs_and_changes_no_file(tmp_path, level, other_level, pattern):
     with opened(tmp_path / "ours", level) as storage:
         append(storage)
     for path in theirs(tmp_path, other_level).glob(pattern):
@@ -191,7 +191,7 @@ def test_a_deleted_lock_lets_no_second_process_in(tmp_path):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def test_a_node_whose_lock_was_taken_writes_nothing_more(tmp_path):
+def test_a_node_stops_writing_once_another_process_takes_its_directory_lock(tmp_path):
     with opened(tmp_path) as storage:
         (tmp_path / "lock").unlink()
         with (tmp_path / "lock").open("w") as file:

@@ -74,7 +74,7 @@ def assert_kept(directory, promised):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("disk", [VOLATILE, TORN], ids=["volatile", "torn"])
-def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk):
+def test_power_loss_at_any_fsync_keeps_all_acknowledged_data(run_lives, disk):
     lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k} for k in range(1, 21)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
@@ -87,7 +87,7 @@ PASSED = [name for name in POINTS if name.partition(".")[0] in ("append", "vote"
 
 
 @pytest.mark.slow
-def test_a_death_at_any_point_keeps_what_was_promised(run_lives):
+def test_power_loss_at_any_fault_point_keeps_all_acknowledged_data(run_lives):
     lives = [{"disk": TORN, "points": {name: {"kill_at": k}}} for name in PASSED for k in (1, 3)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
@@ -95,7 +95,7 @@ def test_a_death_at_any_point_keeps_what_was_promised(run_lives):
     assert len({promised["last"] for _, promised in outcomes}) > 5
 
 
-def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
+def test_a_disk_that_drops_all_unflushed_writes_keeps_exactly_the_acknowledged_entries(run_lives):
     lives = [{"disk": VOLATILE, "points": {"append.before_commit": {"kill_at": k}}} for k in (1, 5, 14)]
     for directory, promised in run_lives(lives):
         assert assert_kept(directory, promised) == promised["last"]
@@ -106,7 +106,7 @@ def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
 
 @pytest.mark.plain
 @pytest.mark.slow
-def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives):
+def test_a_mutant_that_skips_the_log_fsync_loses_data_only_on_the_volatile_disk(run_lives):
     careless = {"mutant": "no_sync_of_the_log", "turns": 3}
     kept, (directory, promised) = run_lives([{"disk": disk, **careless} for disk in ({}, VOLATILE)])
     assert_kept(*kept)
@@ -117,7 +117,7 @@ def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_liv
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])
 @pytest.mark.slow
-def test_a_checkpoint_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives, mutant):
+def test_a_mutant_that_skips_a_checkpoint_fsync_loses_it_only_on_the_volatile_disk(run_lives, mutant):
     lives = [{"disk": disk, "turns": 4, **life} for disk in ({}, VOLATILE) for life in ({}, {"mutant": mutant})]
     *kept, lost = run_lives(lives)
     for directory, promised in kept:
@@ -130,7 +130,7 @@ def test_a_checkpoint_that_is_not_flushed_is_lost_and_only_because_of_the_fault(
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])
 @pytest.mark.slow
-def test_a_log_trimmed_to_a_lost_checkpoint_cannot_be_put_together(run_lives, mutant):
+def test_startup_fails_if_the_log_was_trimmed_to_a_checkpoint_that_is_lost(run_lives, mutant):
     ((directory, promised),) = run_lives([{"disk": VOLATILE, "turns": 5, "mutant": mutant}])
     assert promised["killed"]
     with pytest.raises(StartupError, match="the checkpoint that holds what was before it is missing"):

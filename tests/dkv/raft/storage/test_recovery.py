@@ -47,7 +47,7 @@ TRIMMED_LOG = log(10, [3, 3, 4, 4, 5])
         pytest.param(TRIMMED_LOG, [at(11, 3), at(10, 3), at(5, 1)], 11, (5, 10), id="too old ones"),
     ],
 )
-def test_the_newest_checkpoint_that_lies_in_the_log(logged, checkpoints, chosen, discarded):
+def test_recovery_chooses_the_newest_checkpoint_that_matches_the_log(logged, checkpoints, chosen, discarded):
     point = recovery_point(logged, checkpoints)
     assert (point.checkpoint and point.checkpoint.last.index) == chosen
     assert point.discarded == discarded
@@ -61,7 +61,7 @@ def test_a_trimmed_log_without_its_checkpoint_is_refused(checkpoints):
         recovery_point(TRIMMED_LOG, checkpoints)
 
 
-def test_the_better_commit_index_counts():
+def test_recovery_uses_the_higher_commit_index_of_the_log_and_the_checkpoint():
     assert recovery_point(log(0, [0, 0, 1, 1, 2], commit_index=4), [at(3, 1)]).commit_index == 4
     assert recovery_point(log(0, [0, 0, 1, 1, 2], commit_index=2), [at(3, 1)]).commit_index == 3
 
@@ -148,7 +148,7 @@ def cluster_history(rng):
 
 @settings(max_examples=300, derandomize=True, deadline=None)
 @given(seed=st.integers(0, 1 << 32))
-def test_whenever_it_crashes_the_state_can_be_put_together_again(seed):
+def test_state_is_recoverable_after_a_crash_at_any_step_of_a_checkpoint_or_install(seed):
     rng = random.Random(seed)
     history = cluster_history(rng)
     disk = Disk(LoggedState(list(GENESIS), 0, None, 1, (A,)))

@@ -31,7 +31,7 @@ def appended(log, entries):
         log.append(entry)
 
 
-def test_a_new_group_begins_with_genesis(tmp_path, open_storage):
+def test_a_new_groups_log_begins_with_the_genesis_entries(tmp_path, open_storage):
     with open_storage(tmp_path) as storage:
         assert storage.groups == ()
         storage.found_group(1, [A])
@@ -42,7 +42,7 @@ def test_a_new_group_begins_with_genesis(tmp_path, open_storage):
         assert storage.group(1).load() == LoggedState(list(GENESIS), 0, None, 1, (A,))
 
 
-def test_the_identity_is_kept_and_replaced(tmp_path, open_storage):
+def test_the_last_written_identity_is_loaded_after_reopening(tmp_path, open_storage):
     with open_storage(tmp_path) as storage:
         storage.write_identity(b"one")
         storage.write_identity(b"two\x00")
@@ -50,7 +50,7 @@ def test_the_identity_is_kept_and_replaced(tmp_path, open_storage):
         assert storage.identity == b"two\x00"
 
 
-def test_what_is_committed_comes_back_and_what_is_not_does_not(tmp_path, open_storage, make_entry):
+def test_reopening_restores_committed_changes_and_drops_uncommitted_ones(tmp_path, open_storage, make_entry):
     with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
@@ -65,7 +65,7 @@ def test_what_is_committed_comes_back_and_what_is_not_does_not(tmp_path, open_st
         assert storage.group(1).load() == expected
 
 
-def test_truncation_and_the_same_indexes_again_in_one_commit(tmp_path, open_storage, make_entry):
+def test_entries_truncated_and_rewritten_in_one_commit_reload_with_the_new_terms(tmp_path, open_storage, make_entry):
     with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
@@ -79,7 +79,7 @@ def test_truncation_and_the_same_indexes_again_in_one_commit(tmp_path, open_stor
         assert entries == [*GENESIS, make_entry(2), make_entry(3), make_entry(4, 2), make_entry(5, 2)]
 
 
-def test_two_groups_do_not_meet(tmp_path, open_storage, make_entry):
+def test_the_logs_of_two_groups_do_not_affect_each_other(tmp_path, open_storage, make_entry):
     with open_storage(tmp_path) as storage:
         for group in (1, 2):
             storage.found_group(group, [A])
@@ -112,7 +112,7 @@ def test_a_snapshot_resets_the_log_to_its_base(tmp_path, open_storage, make_entr
         assert storage.group(1).load() == LoggedState([*base, make_entry(101, 8)], 0, None, 100, (B,))
 
 
-def test_a_reset_also_drops_a_longer_tail(tmp_path, open_storage, make_entry):
+def test_a_snapshot_reset_also_drops_entries_beyond_the_snapshots_index(tmp_path, open_storage, make_entry):
     base = [make_entry(19, 7), make_entry(20, 7)]
     with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
@@ -127,7 +127,7 @@ def test_a_reset_also_drops_a_longer_tail(tmp_path, open_storage, make_entry):
         assert storage.group(1).load().entries == [*base, make_entry(21, 8)]
 
 
-def test_a_directory_has_one_process_at_a_time(tmp_path, open_storage):
+def test_a_data_directory_that_is_in_use_cannot_be_opened_again(tmp_path, open_storage):
     in_use = pytest.raises(StartupError, match=r"in use by another process \(pid \d+\)")
     with open_storage(tmp_path), in_use:
         Storage(tmp_path)
@@ -135,7 +135,7 @@ def test_a_directory_has_one_process_at_a_time(tmp_path, open_storage):
         pass
 
 
-def test_the_reserve_is_a_small_part_of_the_disk(tmp_path, open_storage):
+def test_the_disk_space_reserve_is_bounded_by_default_and_can_be_configured(tmp_path, open_storage):
     with open_storage(tmp_path / "a") as storage:
         assert 0 < storage.reserve_bytes <= RESERVE_BYTES_MAX
         assert storage.free_bytes() > 0
@@ -203,7 +203,9 @@ VERBS = ["append", "append", "truncate", "trim", "reset", "hard state", "commit 
 @settings(max_examples=scaled(60), derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(st.tuples(st.sampled_from(VERBS), st.sampled_from([1, 7]), st.integers(0, 30)), max_size=40))
 @pytest.mark.parametrize("level", [JOURNAL, LATEST])
-def test_a_reload_equals_a_dumb_twin(level, steps, tmp_path_factory, make_entry):
+def test_reloaded_storage_matches_a_simple_in_memory_model_after_random_operations(
+    level, steps, tmp_path_factory, make_entry
+):
     directory = tmp_path_factory.mktemp("twin")
     storage = Storage(directory)
     storage.write_identity(b"n1")
@@ -238,7 +240,7 @@ def test_a_reload_equals_a_dumb_twin(level, steps, tmp_path_factory, make_entry)
         shutil.rmtree(directory)
 
 
-def test_a_commit_and_a_change_of_the_identity_take_turns(tmp_path, open_storage, make_entry):
+def test_concurrent_commits_and_identity_writes_lose_no_data(tmp_path, open_storage, make_entry):
     """A slow disk's turn is written in a thread, and somebody may write the node's identity meanwhile."""
 
     def append():

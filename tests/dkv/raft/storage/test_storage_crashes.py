@@ -126,7 +126,7 @@ os._exit(0)
 """
 
 
-def test_a_file_size_limit_is_a_full_disk(tmp_path, open_storage):
+def test_hitting_the_file_size_limit_is_handled_like_a_full_disk(tmp_path, open_storage):
     command = [sys.executable, "-c", FILE_SIZE_LIMIT, str(tmp_path)]
     child = subprocess.run(command, capture_output=True, text=True, timeout=CHILD_TIMEOUT_S, check=False)
     assert child.returncode == 0, child.stderr
@@ -203,7 +203,9 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
 
 
 @pytest.mark.root
-def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(tmp_path, open_storage, make_entry):
+def test_on_a_full_disk_commits_succeed_while_the_journal_has_space_and_resume_later(
+    tmp_path, open_storage, make_entry
+):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
             storage.found_group(1, ["a.00000001"])
@@ -225,7 +227,7 @@ def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(
 
 
 @pytest.mark.root
-def test_a_conversion_without_room_is_refused_and_changes_nothing(tmp_path, open_storage, make_entry):
+def test_a_log_conversion_without_free_space_is_refused_and_changes_nothing(tmp_path, open_storage, make_entry):
     old = OldStorage(tmp_path / "old")
     old.write_identity(b"n1")
     old.found_group(1, ["a.00000001"])

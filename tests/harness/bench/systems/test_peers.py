@@ -34,7 +34,9 @@ WIDE = (cell("batch-100"), cell("scan-100", "linearizable"), cell("txn-2"), cell
     [("etcd-grpc", (GET, *WIDE)), ("nats", (SET,)), ("zookeeper", (GET,))],
     ids=["etcd", "nats", "zk"],
 )
-async def test_loads(system: str, cells: Sequence[Cell], tmp_path: Path) -> None:
+async def test_other_systems_serve_every_benchmark_load_and_their_counters_agree(
+    system: str, cells: Sequence[Cell], tmp_path: Path
+) -> None:
     """One node each. A NATS that is too old for a benchmark still speaks the protocol."""
     adapter = registry.find(system.removesuffix("-grpc"))()
     try:
@@ -62,12 +64,14 @@ async def test_loads(system: str, cells: Sequence[Cell], tmp_path: Path) -> None
     ("against", "systems"),
     [("etcd", ("etcd-grpc", "etcd")), ("etcd-json", ("etcd",)), ("nats,etcd-grpc,etcd", ("nats", "etcd-grpc", "etcd"))],
 )
-def test_etcd_has_two_rows(against: str, systems: tuple[str, ...]) -> None:
+def test_choosing_etcd_selects_both_its_json_and_grpc_variants(against: str, systems: tuple[str, ...]) -> None:
     assert lineup.chosen(against) == ("dkv", *systems)
 
 
 @pytest.mark.parametrize(("release", "is_measured"), [("2.9.10", False), ("2.10.0", True)])
-def test_a_nats_that_cannot_flush_is_left_out(release: str, is_measured: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_nats_version_that_cannot_fsync_is_left_out_of_the_benchmark(
+    release: str, is_measured: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(Nats, "program", ("sh", "-c", f"echo nats-server: v{release}"))
     here, missing = lineup.present(("nats",), Programs())
     assert here == ("nats",) * is_measured

@@ -57,7 +57,7 @@ def sent(wire: Wire[Any], *requests: Request, now_ns: int = 0) -> bytes:
 @pytest.mark.parametrize(("kind", "asked", "answer"), WIRES, ids=[row[0].__name__ for row in WIRES])
 @given(outcomes=st.lists(st.booleans(), max_size=12), cuts=st.lists(st.integers(1, 60), max_size=20))
 @pytest.mark.slow
-def test_answers_find_their_requests(
+def test_each_reply_is_matched_to_its_request_however_the_bytes_are_split(
     kind: type[Wire[Any]], asked: Request, answer: Callable[[int, bool], bytes], outcomes: list[bool], cuts: list[int]
 ) -> None:
     wire, found = kind(ADDRESS, 7), list[int]()
@@ -81,12 +81,14 @@ def test_answers_find_their_requests(
         (ZooKeeperWire, zookeeper_answer(0, True)),
     ],
 )
-def test_a_server_that_ends_or_is_out_of_step_is_noticed(kind: type[Wire[Any]], data: bytes) -> None:
+def test_a_shutdown_notice_or_unexpected_data_from_the_server_raises_value_error(
+    kind: type[Wire[Any]], data: bytes
+) -> None:
     with pytest.raises(ValueError):
         kind(ADDRESS, 7).feed(data)
 
 
-def test_nats_is_greeted_once_and_its_pings_are_answered() -> None:
+def test_the_nats_client_sends_connect_once_and_answers_pings() -> None:
     wire, request = NatsWire(ADDRESS, 7), NatsDialect("s").set("k", "vv")
     assert sent(wire, request) == b'CONNECT {"verbose":false}\r\nSUB _INBOX.7 1\r\nPUB s.k _INBOX.7 2\r\nvv\r\n'
     assert wire.feed(b"PING\r\n") == []
@@ -117,7 +119,7 @@ def decoded(block: bytes, table: list[tuple[str, str]]) -> dict[str, str]:
 
 
 @given(st.lists(st.sampled_from(["/a", "/b", "/c"]), max_size=12))
-def test_grpc_headers_mean_the_same_while_the_table_grows(paths: list[str]) -> None:
+def test_grpc_headers_decode_correctly_while_the_hpack_table_grows(paths: list[str]) -> None:
     data, table = sent(GrpcWire(ADDRESS, 7), *(Request(path, b"") for path in paths)), list[tuple[str, str]]()
     blocks = [payload for kind, _, _, payload in frames(data) if kind == grpc.HEADERS]
     common = {":method": "POST", ":scheme": "http", ":authority": ADDRESS, "content-type": "application/grpc"}
@@ -136,7 +138,7 @@ def test_grpc_answers_may_overtake_each_other_and_pings_are_answered() -> None:
 @given(
     st.lists(st.sampled_from([0, 20, 16_379, 16_380, 40_000, 65_536, 140_000]), max_size=5), st.integers(9_000, 99_000)
 )
-def test_grpc_sends_whole_messages_and_no_more_than_its_windows(sizes: list[int], granted: int) -> None:
+def test_grpc_sends_complete_messages_within_its_flow_control_windows(sizes: list[int], granted: int) -> None:
     wire, streams = GrpcWire(ADDRESS, 7), range(1, 2 * len(sizes), 2)
     windows, received, ended = dict.fromkeys([0, *streams], 65_535), dict.fromkeys(streams, 0), []
     data = sent(wire, *(Request("/a", bytes(size)) for size in sizes))
@@ -165,5 +167,5 @@ def test_grpc_sends_whole_messages_and_no_more_than_its_windows(sizes: list[int]
         (ETCD.txn([("k", "v")]), "0a07 0801 1a016b 2000 1208 1206 0a016b120176"),
     ],
 )
-def test_etcds_messages(asked: Request, message: str) -> None:
+def test_etcd_grpc_requests_have_the_expected_protobuf_bytes(asked: Request, message: str) -> None:
     assert asked.body == bytes.fromhex(message)

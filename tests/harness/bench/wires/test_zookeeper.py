@@ -21,7 +21,7 @@ def reply(error: int, transaction: int = 7, body: bytes = b"") -> bytes:
     return framed(struct.pack(">iqi", wire.XID, transaction, error) + body)
 
 
-def test_bytes_as_the_servers_know_them() -> None:
+def test_connect_and_get_requests_have_the_bytes_of_the_zookeeper_protocol() -> None:
     assert wire.connect(30_000).hex() == (
         "0000002d" + "00000000" + "0000000000000000" + "00007530" + "0000000000000000" + "00000010" + "00" * 16 + "00"
     )
@@ -40,17 +40,17 @@ def test_bytes_as_the_servers_know_them() -> None:
         (creations([("k1", "v"), ("k2", "w")]).body, 1),
     ],
 )
-def test_a_request_knows_how_many_replies_it_brings(body: bytes, count: int) -> None:
+def test_packets_counts_the_replies_to_expect_for_a_request_body(body: bytes, count: int) -> None:
     assert wire.packets(body) == count
 
 
-def test_keys_that_nobody_made_are_created_when_they_are_set() -> None:
+def test_setting_a_key_that_was_not_preloaded_sends_a_create_request() -> None:
     kinds = [struct.unpack_from(">i", DIALECT.set(key, "v").body, 8)[0] for key in ("k0000001", "new1")]
     assert kinds == [5, 1]
 
 
 @given(st.lists(st.tuples(st.integers(-120, 0), st.binary(max_size=40)), max_size=20), st.lists(st.integers(1, 50)))
-def test_replies_are_found_however_the_bytes_come(told: list[tuple[int, bytes]], cuts: list[int]) -> None:
+def test_replies_are_parsed_however_the_bytes_are_split(told: list[tuple[int, bytes]], cuts: list[int]) -> None:
     data = framed(b"\0" * 36) + b"".join(reply(error, number, body) for number, (error, body) in enumerate(told))
     replies, found, place = wire.Replies(), list[tuple[int, int]](), 0
     for cut in [*cuts, len(data)]:
@@ -78,14 +78,14 @@ def results(*told: tuple[int, int, bytes]) -> bytes:
     ],
     ids=["set", "created", "nothing asked", "the first failed", "the second is there already"],
 )
-def test_an_error_within_a_multi_undoes_all_of_it(body: bytes, error: int) -> None:
+def test_an_error_inside_a_multi_reply_fails_the_whole_request(body: bytes, error: int) -> None:
     """Its own error is 0 then: the server answered."""
     number = struct.unpack_from(">i", creations([("k1", "v")]).body, 4)[0]
     data = framed(b"\0" * 36) + framed(struct.pack(">iqi", number, 7, 0) + body)
     assert list(wire.Replies().feed(data)) == [(0, 0), (error, 7)]
 
 
-def test_who_speaks_something_else_is_noticed() -> None:
+def test_a_reply_in_another_protocol_raises_value_error() -> None:
     with pytest.raises(ValueError, match="not a ZooKeeper server"):
         list(wire.Replies().feed(b"HTTP/1.1 400 Bad Request\r\n\r\n"))
 
@@ -99,5 +99,5 @@ def test_who_speaks_something_else_is_noticed() -> None:
         ("", None),
     ],
 )
-def test_modes(told: str, found: tuple[bool, int] | None) -> None:
+def test_mode_parses_the_servers_role_from_its_status_text(told: str, found: tuple[bool, int] | None) -> None:
     assert wire.mode(told) == found

@@ -26,7 +26,7 @@ def test_a_fault_breaks_only_the_links_of_its_node(fault, cut, dropping):
     assert all(shape == DROPPED for shape in shapes.values())
 
 
-def test_another_store_gets_cuts_instead_of_dropped_messages():
+def test_a_system_that_cannot_drop_single_messages_gets_link_cuts_instead():
     cuts, shapes = Faults(is_frozen=True).links("ab", can_drop=False)
     assert (spelt(cuts), shapes) == ("ab ba", {})
 

@@ -23,7 +23,7 @@ def status(voters, last, commit=None, term=1, groups=()):
         pytest.param({"a": status("ad", 5), "d": status("", 0)}, True, id="a voter need not know of its vote"),
     ],
 )
-def test_is_majority(statuses, is_majority):
+def test_is_majority_accounts_for_nodes_that_disagree_on_the_voters(statuses, is_majority):
     assert majorities.is_majority([*statuses], statuses) == is_majority
 
 
@@ -37,12 +37,12 @@ def test_a_node_that_never_answered_is_in_no_majority():
     assert not majorities.is_majority("ab", {"a": status("ab", 5)})
 
 
-def test_only_sure_voters_must_serve():
+def test_sure_voters_excludes_a_node_whose_removal_may_be_in_effect():
     statuses = {"a": status("ab", 6, 5), "b": status("abc", 5), "c": status("abc", 5)}
     assert majorities.sure_voters("abc", statuses) == ["a", "b"]
 
 
-def test_the_choice_prefers_wanted_nodes_and_then_disagreement():
+def test_choosing_a_majority_prefers_wanted_nodes_and_then_nodes_that_disagree():
     statuses = {"a": status("abc", 5), "b": status("abc", 5), "c": status("abc", 3, term=0)}
     possible = majorities.bare_majorities("abc", statuses)
 

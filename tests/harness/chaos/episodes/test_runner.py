@@ -50,7 +50,7 @@ def overloaded(system):
     return without_failover(system)
 
 
-def test_a_sound_system_passes_and_the_summary_counts_its_steps(tmp_path):
+def test_a_healthy_system_passes_and_the_summary_counts_its_steps(tmp_path):
     verdict = executed(tmp_path, planned(draw_episodes(1, PORTABLE, 30)))
     assert verdict.validity == "valid"
     assert 30 <= verdict.statistics["elapsed_s"] < 40
@@ -87,7 +87,7 @@ def test_faults_that_the_nodes_ignore_leave_the_run_undecided(tmp_path, fields):
     assert [check.name for check in verdict.checks if check.validity != "valid"] == [checks.HARM]
 
 
-def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):
+def test_recovering_only_after_healing_is_a_liveness_violation_with_its_steps_listed(tmp_path):
     verdict = executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover)
     assert liveness_of(verdict).validity == "invalid"
     assert "did not serve a read within 20 s" in verdict.sentence
@@ -112,7 +112,7 @@ def test_with_keep_going_a_violation_ends_only_its_episode(tmp_path):
     assert covered_by(verdict).episodes["majorities that served"] == 1
 
 
-def test_a_known_entry_in_the_wording_of_0_13_matches(tmp_path):
+def test_a_known_failure_pattern_in_the_wording_of_version_0_13_still_matches(tmp_path):
     check = liveness_of(executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover))
     pattern = r"did not serve a write and a read within 20 s, although only n\d had a fault"
     assert Known(name="old", checks=(liveness.NAME,), sentence=pattern).covers(check)
@@ -147,7 +147,7 @@ def crashing_after(time_s):
 
 
 @pytest.mark.parametrize("keep_going", [False, True])
-def test_the_steps_show_a_crash_where_it_happened_with_the_states_of_the_nodes(tmp_path, keep_going):
+def test_the_step_log_shows_a_crash_at_its_time_with_the_states_of_the_nodes(tmp_path, keep_going):
     pair = planned(draw_episodes(1, ISOLATION, 10), 10)
     lines = summary.steps(executed(tmp_path, pair, target=crashing_after(3), keep_going=keep_going))
     (place,) = (place for place, line in enumerate(lines) if "VIOLATION: crashes: n2 ended with exit code 70" in line)
@@ -157,7 +157,7 @@ def test_the_steps_show_a_crash_where_it_happened_with_the_states_of_the_nodes(t
     assert lines[place] in (tmp_path / "episodes.txt").read_text()
 
 
-def test_the_steps_show_each_of_two_crashes_at_its_own_time(tmp_path):
+def test_the_step_log_shows_each_of_two_crashes_at_its_own_time(tmp_path):
     def target(system):
         asyncio.get_running_loop().call_later(7, system.wrong.append, "n1 ended with exit code 70")
         return crashing_after(3)(system)
@@ -168,14 +168,14 @@ def test_the_steps_show_each_of_two_crashes_at_its_own_time(tmp_path):
     assert times_s == pytest.approx({"n2": 3, "n1": 7}, abs=1)
 
 
-def test_the_steps_show_a_violation_in_the_history(tmp_path):
+def test_the_step_log_shows_violations_found_in_the_operation_history(tmp_path):
     verdict = executed(tmp_path, planned(draw_episodes(1, PORTABLE, 20), 20), ["lost write"])
     violated = [check.name for check in verdict.checks if check.validity == "invalid"]
     assert violated
     assert {line.split(": ")[1] for line in summary.steps(verdict) if "VIOLATION" in line} == set(violated)
 
 
-def test_a_long_story_is_cut_but_keeps_every_violation():
+def test_a_long_step_log_is_truncated_but_keeps_every_violation():
     now_s = 0
     story = Story(lambda: now_s)
     story.begin(Step(number=1, episode=1))
@@ -189,7 +189,7 @@ def test_a_long_story_is_cut_but_keeps_every_violation():
     assert lines[LINES_MAX] == lines[-1] == "…"
 
 
-def test_the_time_axis_has_the_cut_of_all_links_and_each_part_of_a_fault(tmp_path):
+def test_the_timeline_shows_the_cut_of_all_links_and_each_part_of_a_fault(tmp_path):
     step = Step(
         number=1,
         episode=1,

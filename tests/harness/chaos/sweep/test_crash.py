@@ -9,7 +9,7 @@ from dkv_harness.chaos.sweep.findings import Crash
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("count", [3, 4, 5, 7])
-def test_what_is_acknowledged_rests_on_who_dies(role: str, count: int) -> None:
+def test_the_crashed_node_is_needed_for_the_majority_before_and_after_the_crash(role: str, count: int) -> None:
     nodes = [f"n{number}" for number in range(1, count + 1)]
     for former in nodes:
         roles = assign_roles(Crash("fsync", 1, role, "kill"), "n2", nodes, {former: 1})

@@ -60,24 +60,24 @@ def judged(findings: list[Finding], planned: int) -> dict[str, Check]:
     return {check.name: check for check in checks(findings, planned)}
 
 
-def test_all_good_is_valid() -> None:
+def test_a_sweep_whose_crashes_all_recovered_is_valid() -> None:
     assert {check.validity for check in checks([GOOD], 1)} == {Validity.VALID}
 
 
-def test_nothing_is_passed_over_in_silence() -> None:
+def test_an_unreached_or_unstarted_crash_makes_the_sweep_undecided() -> None:
     missed = judged([GOOD, MISSED], 2)[REACHED]
     assert (missed.validity, missed.sentence) == (Validity.UNKNOWN, "fsync@2/follower/kill: no fsync")
     undone = judged([GOOD], 3)[REACHED]
     assert (undone.validity, undone.sentence) == (Validity.UNKNOWN, "2 were not begun")
 
 
-def test_who_does_not_come_back_is_a_violation() -> None:
+def test_a_node_that_does_not_recover_from_its_crash_is_a_violation() -> None:
     stuck = judged([GOOD, STUCK], 2)
     assert (stuck[BACK].validity, stuck[REACHED].validity) == (Validity.INVALID, Validity.VALID)
     assert "it slept" in stuck[BACK].sentence
 
 
-def test_a_violation_is_blamed_on_a_crash() -> None:
+def test_a_violation_is_attributed_to_a_crash_by_key_or_time() -> None:
     def blamed(**where: object) -> Finding | None:
         return culprit(Check(name="x", validity=Validity.INVALID, **where), [GOOD, MISSED, STUCK])  # type: ignore[arg-type]
 
@@ -88,14 +88,14 @@ def test_a_violation_is_blamed_on_a_crash() -> None:
     assert culprit(Check(name="x", validity=Validity.INVALID), []) is None
 
 
-def test_a_row_a_point() -> None:
+def test_the_results_table_has_one_row_per_crash_point() -> None:
     fsyncs, sends = rows([GOOD, MISSED, STUCK], None)
     assert fsyncs == ("fsync 1–2", "1 of 2", "1", "0", "0", "2.0 s", "2.0 s", "not reached")
     assert sends == ("send.after", "1 of 1", "1", "0", "1", "–", "–", "not back")
     assert rows([GOOD], GOOD)[0][-1] == "invalid"
 
 
-def test_a_line_a_crash() -> None:
+def test_each_crash_gets_one_progress_line_with_its_outcome() -> None:
     assert line(GOOD, 114) == "  1/114  fsync@1/leader/kill  n1 died after 0.10 s, back after 2.0 s"
     assert line(MISSED, 3) == "2/3  fsync@2/follower/kill  NOT REACHED: no fsync"
     assert line(STUCK, 3) == "3/3  send.after@1/leader/power  n3 died after 0.20 s  NOT BACK: it slept"
@@ -107,11 +107,11 @@ def test_a_line_a_crash() -> None:
 ROLES, HOWS = ("leader", "follower"), ("kill", "power")
 
 
-def test_every_point_that_a_node_has_is_swept() -> None:
+def test_the_sweep_covers_every_crash_point_that_a_node_defines() -> None:
     assert {*chosen("all"), FSYNC} == set(NODES_OWN)
 
 
-def test_each_point_in_every_role_and_way_that_it_can_have() -> None:
+def test_the_sweep_crashes_each_point_in_every_possible_role_and_crash_mode() -> None:
     crashes = agenda(POINTS, 0, ROLES, HOWS)
     assert len(set(crashes)) == len(crashes)
     ways = {(point, role, how) for point in POINTS for role in ROLES for how in HOWS}
@@ -119,20 +119,20 @@ def test_each_point_in_every_role_and_way_that_it_can_have() -> None:
     assert missing == {way for way in ways if way[0].startswith("snapshot.") and way[1] == "leader"}
 
 
-def test_what_is_left_out_is_told() -> None:
+def test_left_out_lists_the_crash_points_that_the_chosen_roles_cannot_reach() -> None:
     assert left_out(POINTS, agenda(POINTS, 0, ROLES, HOWS)) == []
     without = left_out(POINTS, agenda(POINTS, 0, ("leader",), HOWS))
     assert without == [point for point in POINTS if point.startswith("snapshot.")] != []
 
 
-def test_fsyncs_take_turns() -> None:
+def test_fsync_crashes_rotate_through_roles_and_crash_modes() -> None:
     crashes = agenda((), 50, ROLES, HOWS)
     assert [crash.kill_at for crash in crashes] == list(range(1, 51))
     assert len({(crash.role, crash.how) for crash in crashes[:6]}) == 6
     assert {crash.how for crash in agenda((), 9, ROLES, ("kill",))} == {"kill"}
 
 
-def test_a_crash_is_found_by_its_name() -> None:
+def test_a_crash_name_parses_back_to_the_same_crash() -> None:
     crashes = agenda(POINTS, 50, ROLES, HOWS)
     assert [named(crash.name) for crash in crashes] == crashes
     assert named("fsync@7/leader/power") == Crash("fsync", 7, "leader", "power")
@@ -152,12 +152,12 @@ def test_a_crash_is_found_by_its_name() -> None:
         "snapshot.after_rename@1/leader/kill",
     ],
 )
-def test_what_is_no_crash(name: str) -> None:
+def test_an_invalid_crash_name_is_a_usage_error(name: str) -> None:
     with pytest.raises(UsageError):
         named(name)
 
 
-def test_points_are_chosen_by_name() -> None:
+def test_crash_points_are_chosen_by_name_and_an_unknown_name_is_refused() -> None:
     assert chosen("send.after, apply.before") == ("send.after", "apply.before")
     assert chosen("none") == ()
     with pytest.raises(UsageError, match=r"apply\.before"):

@@ -69,7 +69,7 @@ def violated(verdict: Verdict) -> set[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 4, 5])
-def test_a_system_that_forgets_nothing_is_valid(tmp_path: Path, nodes: int) -> None:
+def test_a_sweep_of_a_system_that_loses_no_data_is_valid(tmp_path: Path, nodes: int) -> None:
     system = FakeSystem(nodes)
     verdict, found = swept(tmp_path / "run", agenda((), 8, BOTH, WAYS), system)
     assert verdict.validity is Validity.VALID, verdict.sentence
@@ -80,7 +80,7 @@ def test_a_system_that_forgets_nothing_is_valid(tmp_path: Path, nodes: int) -> N
 
 
 @pytest.mark.slow
-def test_a_point_that_is_not_reached_is_told(tmp_path: Path) -> None:
+def test_a_crash_point_that_is_never_reached_is_named_in_the_verdict(tmp_path: Path) -> None:
     crashes = [named("fsync@1/leader/kill"), named("vote.after_commit@1/follower/power"), named("fsync@2/leader/kill")]
     system = FakeSystem(3)
     system.unmet_points = {"vote.after_commit"}
@@ -92,7 +92,7 @@ def test_a_point_that_is_not_reached_is_told(tmp_path: Path) -> None:
     assert any(" to " in told for told in system.told), "an election was asked for"
 
 
-def test_a_lost_write_is_blamed_on_a_crash(tmp_path: Path) -> None:
+def test_a_lost_write_makes_the_sweep_invalid_and_ends_it_early(tmp_path: Path) -> None:
     verdict, found = swept(tmp_path / "run", agenda((), 50, BOTH, WAYS), FakeSystem(3, 0, ["lost write"]))
     assert verdict.validity is Validity.INVALID
     assert violated(verdict) & {"linearizability", "revision order"}
@@ -100,19 +100,19 @@ def test_a_lost_write_is_blamed_on_a_crash(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_sweep_has_the_final_phase_of_a_chaos_run(tmp_path: Path) -> None:
+def test_a_sweep_runs_the_final_checks_of_a_chaos_run(tmp_path: Path) -> None:
     verdict, _ = swept(tmp_path / "run", agenda((), 1, BOTH, WAYS), FakeSystem(3, 0, ["grudge"]))
     assert violated(verdict) == {"gossip converges"}
 
 
 @pytest.mark.slow
-def test_who_stays_dead_is_a_violation(tmp_path: Path) -> None:
+def test_a_node_that_stays_down_after_its_crash_is_a_violation(tmp_path: Path) -> None:
     verdict, found = swept(tmp_path / "run", agenda((), 3, BOTH, WAYS), Sleeper(3))
     assert (verdict.validity, violated(verdict)) == (Validity.INVALID, {findings.BACK})
     assert [finding.end for finding in found] == [End.NOT_BACK]
 
 
-def test_who_ends_before_it_is_asked_to_is_a_violation(tmp_path: Path) -> None:
+def test_a_node_that_exits_before_its_planned_crash_is_a_violation(tmp_path: Path) -> None:
     verdict, found = swept(tmp_path / "run", agenda((), 3, BOTH, WAYS), Hasty(3))
     assert (verdict.validity, violated(verdict)) == (Validity.INVALID, {"crashes"})
     assert [finding.end for finding in found] == [End.BROKEN_OFF]

@@ -39,7 +39,7 @@ def test_a_cut_has_the_name_of_the_last_command_that_made_it(acts: list[Act], se
     assert Broken(frozenset({A, B}), names=typed_names(acts)).sentences() == sentences
 
 
-def test_an_alias_is_shown_where_it_was_typed() -> None:
+def test_a_fault_is_shown_under_the_alias_that_the_user_typed() -> None:
     names = typed_names(
         [act("throttle", "throttle", "n1"), act("slow-cpu", "throttle", "n2"), act("", "throttle", "n3")]
     )
@@ -55,7 +55,7 @@ def test_each_fault_of_one_link_has_its_own_line() -> None:
     ]
 
 
-def test_the_offset_of_a_healed_monotonic_clock_is_no_fault() -> None:
+def test_the_leftover_offset_of_a_healed_monotonic_clock_is_not_shown_as_a_fault() -> None:
     state = {"clock": {"monotonic": {"rate": 1.0, "offset_s": 5.000001}, "wall": {"rate": 1.0, "offset_s": 1e-6}}}
     restarted = {"clock": {"monotonic": {"rate": 1.0, "offset_s": 0.0}}}
     states = {"n1": state, "n2": state, "n3": restarted}

@@ -30,14 +30,14 @@ def asked(**options: Any) -> Iterator[tuple[socket.socket, Future[Reply]]]:
             yield node, reply
 
 
-def test_a_body_that_is_no_json_comes_as_it_is() -> None:
+def test_a_non_json_reply_body_is_returned_as_raw_bytes() -> None:
     with asked() as (node, reply):
         node.sendall(HEAD % 2 + b"\xff\x01")
         assert (reply.result().body, reply.result().raw) == (None, b"\xff\x01")
 
 
 @pytest.mark.parametrize(("answer", "why"), [(HEAD % 4 + b"ab", "IncompleteRead"), (HEAD % 9 + b"x" * 9, "8 bytes")])
-def test_a_part_of_a_reply_is_no_reply(answer: bytes, why: str) -> None:
+def test_an_incomplete_reply_raises_unanswered(answer: bytes, why: str) -> None:
     with asked(bytes_max=8) as (node, reply):
         node.sendall(answer)
         node.shutdown(socket.SHUT_WR)
@@ -46,7 +46,7 @@ def test_a_part_of_a_reply_is_no_reply(answer: bytes, why: str) -> None:
     assert raised.value.sent
 
 
-def test_a_kept_connection_serves_any_path() -> None:
+def test_a_kept_connection_is_reused_for_another_path() -> None:
     kept = KeptConnections()
     with asked(kept=kept) as (node, reply):
         node.sendall(HEAD % 1 + b"1")
@@ -60,7 +60,7 @@ def test_a_kept_connection_serves_any_path() -> None:
         assert node.recv(1) == b""
 
 
-def test_closing_does_not_wait_for_a_silent_node_and_keeps_nothing_afterwards() -> None:
+def test_closing_the_pool_does_not_wait_for_a_reply_and_closes_its_connection_later() -> None:
     kept = KeptConnections()
     with asked(kept=kept) as (node, reply):
         kept.close()
@@ -70,7 +70,7 @@ def test_closing_does_not_wait_for_a_silent_node_and_keeps_nothing_afterwards() 
         assert node.recv(1) == b""
 
 
-def test_a_nodes_advice_names_the_testbeds_commands() -> None:
+def test_advice_in_a_nodes_error_is_rewritten_to_name_harness_commands() -> None:
     message = "The leader cannot remove itself: POST /leave to it, or transfer its leadership first."
     assert Reply(409, {"error": message, "code": "MEMBERSHIP_REFUSED"}).error == (
         "The leader cannot remove itself: use `dkv-harness leave`, or `dkv-harness transfer` first. "
@@ -79,5 +79,5 @@ def test_a_nodes_advice_names_the_testbeds_commands() -> None:
 
 
 @pytest.mark.parametrize("phrase", ADVICE_AS_COMMANDS)
-def test_nodes_still_use_each_phrase_that_is_replaced(phrase: str) -> None:
+def test_each_phrase_that_the_harness_rewrites_still_occurs_in_the_nodes_source(phrase: str) -> None:
     assert phrase in Path(membership.__file__).read_text()

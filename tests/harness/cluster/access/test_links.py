@@ -25,7 +25,7 @@ PAIRS = [(a, b) for a in NODES for b in NODES if a != b]
         ([], set()),
     ],
 )
-def test_between_groups(groups: list[list[str]], expected: set[Link]) -> None:
+def test_between_returns_the_links_that_cross_partition_sides(groups: list[list[str]], expected: set[Link]) -> None:
     assert links.between(groups) == expected
 
 
@@ -38,11 +38,11 @@ def test_between_groups(groups: list[list[str]], expected: set[Link]) -> None:
         ([], set()),
     ],
 )
-def test_around_nodes(names: list[str], expected: set[Link]) -> None:
+def test_around_returns_the_links_that_isolate_the_given_nodes(names: list[str], expected: set[Link]) -> None:
     assert links.around(names, NODES) == expected
 
 
-def test_a_cut_is_told_to_both_ends_and_a_shape_to_the_sender() -> None:
+def test_a_cut_is_configured_at_both_ends_and_link_shaping_at_the_sender() -> None:
     told = links.documents(NODES, [("n1", "n2")], {("n1", "n2"): Shape(delay_s=0.1), ("n3", "n1"): Shape(loss=0.5)})
     assert told == {
         "n1": {"n2": {"send": {"cut": True, "delay_s": 0.1}}},
@@ -52,20 +52,20 @@ def test_a_cut_is_told_to_both_ends_and_a_shape_to_the_sender() -> None:
     }
 
 
-def test_nobody_is_told_of_a_node_that_is_not_there() -> None:
+def test_fault_documents_are_made_only_for_existing_nodes() -> None:
     assert links.documents(["n1"], [("n1", "n9"), ("n9", "n1")], {}) == {
         "n1": {"n9": {"send": {"cut": True}, "receive": {"cut": True}}}
     }
 
 
-def test_what_is_done_to_some_messages_is_told_by_their_names() -> None:
+def test_faults_for_single_message_types_are_keyed_by_message_name() -> None:
     told = links.documents(
         ["n1"], [], {("n1", "n2"): Shape(delay_s=0.1, messages={MessageKind.VOTE: Shape(duplicate=1.0)})}
     )
     assert told == {"n1": {"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1.0}}}}}}
 
 
-def test_our_node_has_the_same_names_for_messages() -> None:
+def test_the_harness_and_the_node_use_the_same_message_names() -> None:
     assert set(MessageKind) == set(NAMES.values())
 
 
@@ -82,18 +82,20 @@ shapes = st.builds(
 
 @given(cuts=st.sets(st.sampled_from(PAIRS)), shaped=st.dictionaries(st.sampled_from(PAIRS), shapes))
 @pytest.mark.slow
-def test_what_was_told_can_be_read_back(cuts: set[Link], shaped: dict[Link, Shape]) -> None:
+def test_fault_documents_parse_back_to_the_same_cuts_and_link_shaping(
+    cuts: set[Link], shaped: dict[Link, Shape]
+) -> None:
     whole = {link: shape for link, shape in shaped.items() if shape != Shape()}
     assert links.understood(links.documents(NODES, cuts, shaped)) == Broken(frozenset(cuts), whole)
 
 
 @given(cuts=st.sets(st.sampled_from(PAIRS)), silent=st.sampled_from(NODES))
-def test_one_end_is_enough_to_know_of_a_cut(cuts: set[Link], silent: str) -> None:
+def test_a_cut_is_recognised_from_the_document_of_only_one_end(cuts: set[Link], silent: str) -> None:
     told = {node: document for node, document in links.documents(NODES, cuts, {}).items() if node != silent}
     assert links.understood(told).cuts == cuts
 
 
-def test_defaults_that_a_node_spells_out_are_no_shape() -> None:
+def test_explicit_default_values_in_a_fault_document_count_as_no_fault() -> None:
     spelt = {"cut": False, "delay_s": 0.0, "jitter_s": 0.0, "loss": 0.0, "rate_bytes_s": None}
     assert links.understood({"n1": {"n2": {"send": spelt, "receive": spelt}}}) == Broken()
 
@@ -107,10 +109,10 @@ def test_defaults_that_a_node_spells_out_are_no_shape() -> None:
         (Broken(shapes=dict.fromkeys(links.both_ways(["n1"], ["n2"]), Shape(reorder=0.1))), ["shaped: n1 ↔ n2"]),
     ],
 )
-def test_as_a_person_reads_it(broken: Broken, expected: list[str]) -> None:
+def test_link_faults_are_described_in_readable_sentences(broken: Broken, expected: list[str]) -> None:
     assert broken.sentences() == expected
 
 
-def test_as_a_program_reads_it() -> None:
+def test_link_faults_are_described_in_a_json_document() -> None:
     broken = Broken(frozenset({("n1", "n2")}), {("n2", "n1"): Shape(delay_s=0.05)})
     assert broken.document() == {"cut": [["n1", "n2"]], "shaped": [{"from": "n2", "to": "n1", "delay_s": 0.05}]}

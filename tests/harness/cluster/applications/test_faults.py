@@ -28,7 +28,9 @@ def fault(kind, nodes=None, application="web", **more):
         (["lose-replies"], 0, 1, 0, [False]),
     ],
 )
-def test_how_long_traffic_waits(kinds, waited_s, trips, wait_s, fired):
+def test_combined_faults_determine_how_long_traffic_is_delayed_and_which_faults_fire(
+    kinds, waited_s, trips, wait_s, fired
+):
     faults = [fault(kind, delay_s=float(kind == "slow")) for kind in kinds]
     assert LinkFaults(faults).wait_s(waited_s, trips) == wait_s
     assert [each.has_fired for each in faults] == fired
@@ -54,7 +56,7 @@ def test_a_command_replaces_earlier_commands_on_its_links(old, nodes, is_replace
 
 @pytest.mark.parametrize("definition", APPLICATION_FAULTS, ids=lambda definition: definition.name)
 @pytest.mark.parametrize("selector", ["", "leader,n2"])
-def test_each_fault_is_a_command_an_event_and_a_method(definition, selector):
+def test_each_application_fault_exists_as_a_command_an_event_and_a_method(definition, selector):
     words = ["n7-web", *selector.split(), *["50ms"] * (definition is SLOW)]
     assert definition.read(words) == ("n7-web", selector or "all", 0.05 * (definition is SLOW))
     assert verbs.commands[definition.name].make_context(definition.name, [*words])
@@ -64,12 +66,12 @@ def test_each_fault_is_a_command_an_event_and_a_method(definition, selector):
 
 
 @pytest.mark.parametrize("text", ["app-cut", "app-cut web n9", "app-cut <b>", "app-cut web all all", "app-slow web"])
-def test_wrong_events_are_refused(text):
+def test_invalid_application_fault_events_are_refused(text):
     with pytest.raises(ValueError, match="app-"):
         check_names(parse_events(text), [*MEMBERS])
 
 
-def test_a_delay_that_is_too_long_advises_the_applications_cut():
+def test_a_delay_that_is_too_long_is_refused_with_advice_to_use_app_cut():
     with pytest.raises(UsageError, match="use `app-cut`"):
         SLOW.read(["web", "61s"])
     with pytest.raises(UsageError, match="use `app-cut`"):

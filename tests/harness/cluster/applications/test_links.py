@@ -193,7 +193,7 @@ async def test_a_fault_of_another_link_has_no_effect(bench):
     assert not any(fault.has_fired for fault in faults)
 
 
-async def test_the_port_refuses_connections_while_the_node_does_unless_it_is_cut(bench):
+async def test_the_proxy_port_refuses_connections_while_the_node_does_except_during_a_cut(bench):
     bench.server.close()
     bench.tell(is_running=False)
     assert not bench.listens()
@@ -206,7 +206,7 @@ async def test_the_port_refuses_connections_while_the_node_does_unless_it_is_cut
     await until(bench.listens)
 
 
-async def test_the_port_closes_when_a_running_node_closes_its_port_and_connections(bench):
+async def test_the_proxy_port_closes_when_a_running_node_closes_its_port_and_connections(bench):
     await until(lambda: bench.open)
     bench.server.close()
     for writer in bench.open:
@@ -216,7 +216,7 @@ async def test_the_port_closes_when_a_running_node_closes_its_port_and_connectio
     await until(bench.listens)
 
 
-async def test_the_port_stays_open_when_the_node_closes_idle_connections(bench):
+async def test_the_proxy_port_stays_open_when_the_node_closes_idle_connections(bench):
     await until(lambda: bench.open)
     bench.open.pop().close()
     await until(lambda: not bench.listens() or bench.open)
@@ -267,7 +267,7 @@ async def test_a_cut_makes_the_sender_wait_and_loses_nothing(bench, monkeypatch)
     assert await reader.read() == stream
 
 
-async def test_an_unknown_address_is_withheld_and_reported_once_when_a_fault_ends(bench, tmp_path):
+async def test_a_reply_with_an_unknown_address_becomes_a_502_and_is_reported_once(bench, tmp_path):
     proxy = Proxy(RunDir(tmp_path))
     proxy.follow_nodes([Destination("n1", f"127.0.0.1:{bench.port}", is_running=True, is_member=True)])
     proxy.change(Change("web"))

@@ -73,19 +73,19 @@ UNCHANGED = {
 
 @pytest.mark.parametrize("size", [1, 7, 10_000])
 @pytest.mark.parametrize("name", UNCHANGED)
-def test_only_addresses_change_however_the_stream_is_split(name, size):
+def test_translation_changes_only_addresses_however_the_stream_is_split(name, size):
     request, unchanged = UNCHANGED[name]
     replies = redirect(NODE) + unchanged + members(NODE)
     assert translated(GET + request + GET, replies, size) == redirect(OWN) + unchanged + members(OWN)
 
 
-def test_a_body_without_a_length_passes_until_the_end():
+def test_a_body_without_a_length_passes_unchanged_until_the_stream_ends():
     stream = b"HTTP/1.0 200 OK\r\nContent-Type: text/event-stream\r\n\r\n" + members(NODE)
     assert translated(GET, stream, 5) == stream
 
 
 @pytest.mark.parametrize("replies", [redirect("127.0.0.1:9"), members("127.0.0.1:9")])
-def test_an_unknown_address_is_an_error(replies):
+def test_a_reply_with_an_unknown_address_raises_untranslatable(replies):
     with pytest.raises(Untranslatable, match=r"127\.0\.0\.1:9"):
         translated(GET, replies)
 
@@ -95,7 +95,7 @@ def test_an_unknown_address_is_an_error(replies):
     [b"SSH-2.0\r\n\r\n", b"x" * 101, b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n{}"],
     ids=["no status", "an endless head", "JSON without a length"],
 )
-def test_a_reply_that_cannot_be_followed_is_an_error(replies, monkeypatch):
+def test_a_reply_that_cannot_be_parsed_raises_not_http(replies, monkeypatch):
     monkeypatch.setattr(framing, "HEAD_BYTES_MAX", 100)
     with pytest.raises(NotHttp):
         translated(GET, replies)
@@ -113,6 +113,6 @@ def test_a_reply_that_cannot_be_followed_is_an_error(replies, monkeypatch):
         ("/", b"HTTP/1.1 100 Continue\r\n\r\n" + reply({}), [True, False]),
     ],
 )
-def test_which_replies_only_lead_up_to_a_write(target, replies, are_preliminary):
+def test_replies_that_only_precede_a_writes_result_are_marked_preliminary(target, replies, are_preliminary):
     parts = parts_of(f"POST {target} HTTP/1.1\r\n\r\n".encode(), replies)
     assert [part.is_preliminary for part in parts] == are_preliminary

@@ -36,14 +36,16 @@ def offset() -> int:
         (0, range(5000), [0, 100, 200]),
     ],
 )
-def test_the_order_of_blocks(first: int, unsafe: range, expected: list[int]) -> None:
+def test_port_blocks_are_tried_in_the_expected_order_without_repetition(
+    first: int, unsafe: range, expected: list[int]
+) -> None:
     order = ports.offsets(first, lambda offset: offset not in unsafe)
     assert order[:3] == expected
     assert len(set(order)) == len(order) >= 48
 
 
 @pytest.mark.parametrize("first", [-1, ports.OFFSET_MAX + 1, 5000])
-def test_an_offset_that_no_block_has_is_refused(first: int) -> None:
+def test_a_port_offset_outside_the_valid_range_is_refused(first: int) -> None:
     with pytest.raises(UsageError, match="from 0 to 4800"):
         ports.take([1], first)
 
@@ -55,19 +57,21 @@ def test_an_offset_that_no_block_has_is_refused(first: int) -> None:
         ("1024 65535", "8080,30000-32767\n", {8081, 29999, 32768}, {8080, 30000, 32767}),
     ],
 )
-def test_what_the_kernel_gives_away(port_range: str, reserved: str, given: set[int], kept: set[int]) -> None:
+def test_ephemeral_ports_are_the_kernels_range_without_the_reserved_ports(
+    port_range: str, reserved: str, given: set[int], kept: set[int]
+) -> None:
     found = ports.ephemeral(port_range, reserved)
     assert given <= found
     assert not kept & found
 
 
-def test_default_ports_are_none_that_linux_gives_away() -> None:
+def test_default_ports_lie_below_the_usual_ephemeral_range() -> None:
     blocks = range(0, ports.LOW_OFFSET_MAX + 1, ports.OFFSET_STEP)
     low = {port for offset in blocks for number in (1, roster.NODES_MAX) for port in ports.ports_of(number, offset)}
     assert max(low) < ports.USUAL_EPHEMERAL.start
 
 
-def test_no_port_is_anybody_elses() -> None:
+def test_the_ports_of_all_nodes_and_blocks_are_distinct_and_in_range() -> None:
     """Of all nodes of all blocks."""
     numbers, blocks = range(1, roster.NODES_MAX + 1), range(0, ports.OFFSET_MAX + 1, ports.OFFSET_STEP)
     every = [port for place in itertools.product(numbers, blocks) for port in ports.ports_of(*place)]
@@ -77,7 +81,7 @@ def test_no_port_is_anybody_elses() -> None:
     assert set(range(25_000, 30_000)).isdisjoint(every), "tests take free ports there"
 
 
-def test_a_block_is_one_clusters_until_its_last_holder_ends(offset: int) -> None:
+def test_a_port_block_stays_reserved_until_the_last_process_holding_it_exits(offset: int) -> None:
     first = ports.take([1, 2], offset)
     assert first.offset == offset
     with closing(ports.take([1, 2], offset)) as second:
@@ -91,14 +95,14 @@ def test_a_block_is_one_clusters_until_its_last_holder_ends(offset: int) -> None
         assert fourth.offset == offset
 
 
-def test_clusters_whose_blocks_overlap_share_no_node(offset: int) -> None:
+def test_clusters_with_overlapping_port_blocks_never_share_a_nodes_ports(offset: int) -> None:
     with closing(ports.take([1, 2, 3], offset)), closing(ports.take([1], offset + 2)) as other:
         assert other.offset != offset + 2
     with closing(ports.take([1], offset)), closing(ports.take([1], offset + 2)) as beside:
         assert beside.offset == offset + 2
 
 
-def test_a_known_cluster_gets_its_ports_or_hears_which_is_taken(offset: int) -> None:
+def test_an_existing_cluster_gets_its_ports_back_or_an_error_naming_the_taken_port(offset: int) -> None:
     nodes = [ports.ports_of(number, offset) for number in (1, 2)]
     with closing(ports.keep(nodes, offset)), pytest.raises(ports.Taken):
         ports.keep(nodes[1:], offset)
@@ -108,7 +112,7 @@ def test_a_known_cluster_gets_its_ports_or_hears_which_is_taken(offset: int) -> 
     ports.keep(nodes, offset).close()  # what was held on the way was let go
 
 
-def test_no_block_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_taking_ports_is_refused_when_no_block_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "is_free", lambda _: False)
     with pytest.raises(Refused, match="no block of free ports"):
         ports.take([1])
@@ -123,7 +127,7 @@ def test_a_port_in_use_is_not_free(kind: socket.SocketKind) -> None:
         assert not ports.is_free(listener.getsockname()[1])
 
 
-def test_one_can_listen_on_a_held_port_and_it_is_no_source_port(offset: int) -> None:
+def test_a_reserved_port_allows_a_listener_but_cannot_be_bound_as_a_source_port(offset: int) -> None:
     port = ports.ports_of(1, offset).raft
     with closing(ports.take([1], offset)), socket.socket() as dialler, socket.socket() as node:
         with pytest.raises(OSError) as refused:

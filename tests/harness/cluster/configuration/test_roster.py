@@ -11,7 +11,7 @@ from dkv_harness.errors import Refused, UsageError
 THREE = roster.new_roster(3, 0, ("dkv", "serve"))
 
 
-def test_names_are_never_used_twice() -> None:
+def test_a_removed_nodes_name_is_never_reused() -> None:
     smaller = roster.without_node(THREE, "n3")
     grown, node = roster.with_new_node(smaller, 100)
     assert node == roster.Node("n4", "127.0.0.1:30104", "127.0.0.1:17104", "127.0.0.1:11104", "127.0.0.1:14104")
@@ -27,18 +27,18 @@ def test_names_are_never_used_twice() -> None:
         ),
     ],
 )
-def test_a_roster_survives_the_way_through_its_file(of: roster.Roster) -> None:
+def test_a_roster_survives_encoding_and_decoding(of: roster.Roster) -> None:
     assert roster.decode(roster.encode(of)) == of
 
 
-def test_a_cluster_from_before_nodes_gossiped_is_refused_with_what_to_do() -> None:
+def test_a_roster_from_before_gossip_is_refused_with_advice_to_clean() -> None:
     node = {"name": "n1", "rest": "127.0.0.1:30001", "raft": "127.0.0.1:50001"}
     old = {"format": 1, "command": ["dkv"], "nodes": [node], "next_number": 2, "offset": 0, "founded": True}
     with pytest.raises(Refused, match=r"started by an older version.* `dkv-harness clean` deletes it"):
         roster.decode(json.dumps(old))
 
 
-def test_etcd_does_not_gossip() -> None:
+def test_an_etcd_node_gets_no_gossip_addresses() -> None:
     (node,) = roster.new_roster(1, 0, ("etcd",), system="etcd").nodes
     assert node.addresses == ("127.0.0.1:30001", "127.0.0.1:17001")
 
@@ -58,14 +58,14 @@ OWN = ("/new/python", "-m", "dkv", "serve")
         (("etcd",), (), ("etcd",)),
     ],
 )
-def test_what_nobody_chose_is_the_python_of_today(
+def test_the_default_node_command_uses_the_current_python(
     made: tuple[str, ...], given: tuple[str, ...], expected: tuple[str, ...]
 ) -> None:
     known = roster.new_roster(1, 0, made or OWN)
     assert roster.with_command(known, given, OWN).command == expected
 
 
-def test_a_python_that_somebody_chose_stays() -> None:
+def test_a_python_chosen_by_the_user_is_kept_in_the_node_command() -> None:
     chosen = ("/old/python", "-m", "dkv", "serve")
     known = roster.decode(roster.encode(roster.with_command(THREE, chosen, OWN)))
     assert roster.with_command(known, (), OWN).command == chosen
@@ -77,7 +77,7 @@ def test_a_python_that_somebody_chose_stays() -> None:
 @pytest.mark.parametrize(
     "text", ["", "[]", "{}", '{"format": 2, "nodes": 3}', '{"format": "1"}', b"\xff{}", b"\0" * 400, "nan", "1e999"]
 )
-def test_a_damaged_file_is_refused(text: bytes | str) -> None:
+def test_a_damaged_roster_file_is_refused(text: bytes | str) -> None:
     with pytest.raises(Refused, match=r"cluster\.json is damaged .* data is still in the folder `nodes` beside it"):
         roster.decode(text)
 
@@ -95,19 +95,19 @@ def test_a_damaged_file_is_refused(text: bytes | str) -> None:
     ],
     ids=str,
 )
-def test_a_file_with_a_wrong_field_is_damaged(change: dict[str, object]) -> None:
+def test_a_roster_file_with_an_invalid_field_is_reported_as_damaged(change: dict[str, object]) -> None:
     with pytest.raises(Refused, match="damaged"):
         roster.decode(json.dumps({**json.loads(roster.encode(THREE)), **change}))
 
 
 @pytest.mark.parametrize("change", [{"format": 99}, {"shards": 7}], ids=str)
-def test_a_file_of_a_newer_version_is_told_apart(change: dict[str, int]) -> None:
+def test_a_roster_file_of_a_newer_version_is_reported_as_newer_not_damaged(change: dict[str, int]) -> None:
     with pytest.raises(Refused, match="written by a newer version"):
         roster.decode(json.dumps({**json.loads(roster.encode(THREE)), **change}))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
-def test_a_file_that_an_editor_saved_again(encoding: str) -> None:
+def test_a_roster_file_with_crlf_or_another_encoding_is_read(encoding: str) -> None:
     assert roster.decode(roster.encode(THREE).replace("\n", "\r\n").encode(encoding)) == THREE
 
 

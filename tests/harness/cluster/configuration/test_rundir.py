@@ -21,7 +21,7 @@ def run_dir(tmp_path: Path) -> RunDir:
     return directory
 
 
-def test_the_lock_names_its_holder_and_ends_with_it(run_dir: RunDir) -> None:
+def test_the_run_directory_lock_names_the_holders_pid_until_it_is_released(run_dir: RunDir) -> None:
     assert run_dir.supervisor_pid() is None
     lock = run_dir.take_lock()
     assert lock is not None
@@ -31,7 +31,7 @@ def test_the_lock_names_its_holder_and_ends_with_it(run_dir: RunDir) -> None:
     assert run_dir.supervisor_pid() is None
 
 
-def test_clean_spares_what_the_harness_did_not_make(run_dir: RunDir) -> None:
+def test_clean_keeps_files_that_the_harness_did_not_create(run_dir: RunDir) -> None:
     (run_dir.path / "thesis.txt").write_text("mine")
     run_dir.data("n1").mkdir(parents=True)
     run_dir.remove()
@@ -98,7 +98,9 @@ def test_a_running_cluster_is_not_deleted(run_dir: RunDir) -> None:
     ("count", "start", "expected"),
     [(2, 0, ["two", "three"]), (9, 0, ["one", "two", "three"]), (9, 4, ["two", "three"]), (0, 0, [])],
 )
-def test_the_end_of_a_log(run_dir: RunDir, count: int, start: int, expected: list[str]) -> None:
+def test_log_tail_returns_the_last_lines_after_the_start_offset(
+    run_dir: RunDir, count: int, start: int, expected: list[str]
+) -> None:
     run_dir.log("n1").parent.mkdir(parents=True)
     run_dir.log("n1").write_text("one\ntwo\nthree\n")
     assert run_dir.log_tail("n1", count, start) == expected
@@ -113,7 +115,7 @@ def test_a_cluster_of_an_older_version_can_be_deleted(run_dir: RunDir) -> None:
     assert not run_dir.is_used
 
 
-def test_a_gossip_key_is_its_owners_alone(run_dir: RunDir) -> None:
+def test_a_gossip_key_is_random_and_readable_only_by_its_owner(run_dir: RunDir) -> None:
     run_dir.make_gossip_key()
     first = run_dir.gossip_key.read_text()
     assert len(base64.b64decode(first)) == 32
@@ -124,7 +126,7 @@ def test_a_gossip_key_is_its_owners_alone(run_dir: RunDir) -> None:
     assert not run_dir.path.exists()
 
 
-def test_a_node_without_data_is_new_whatever_is_left_of_it(run_dir: RunDir) -> None:
+def test_is_empty_checks_a_nodes_data_and_was_ready_checks_its_output(run_dir: RunDir) -> None:
     assert run_dir.is_empty("n1")
     assert not run_dir.was_ready("n1")
     run_dir.data("n1").mkdir(parents=True)
@@ -137,7 +139,9 @@ def test_a_node_without_data_is_new_whatever_is_left_of_it(run_dir: RunDir) -> N
     assert run_dir.was_ready("n1")
 
 
-def test_where_the_run_directory_is(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_run_directory_comes_from_the_flag_then_the_variable_then_the_default(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DKV_RUN_DIR", raising=False)
     assert rundir.find(None).path == tmp_path / ".dkv"

@@ -18,16 +18,16 @@ from tests.harness.chaos.runs import planned
 
 
 @pytest.mark.parametrize("command", ["up", "chaos", "scenario"])
-def test_each_command_that_starts_nodes_has_each_of_their_options(command):
+def test_every_command_that_starts_nodes_has_all_node_options(command):
     assert {*SWITCHES} <= {option.name for option in verbs.commands[command].params}
 
 
-def test_the_fixture_keeps_its_keywords():
+def test_the_fixture_still_accepts_all_released_keywords():
     released = "system node_command port_offset groups replicas zones tls tokens fuse writeback_s"
     assert {*released.split()} <= KEYWORDS
 
 
-def test_a_manifest_keeps_its_flat_fields_and_gives_the_cluster_back(tmp_path):
+def test_a_cluster_spec_is_stored_as_flat_manifest_fields_and_loaded_again(tmp_path):
     spec = ClusterSpec(node_command="node", tokens=True, layout=Layout(3, 3, ("a", "b")), writeback_s=math.inf)
     plan, operations = planned(1, "")
     RunFiles(tmp_path, new_manifest(plan, spec), plan, operations).close()
@@ -47,13 +47,13 @@ def test_a_manifest_with_a_wrong_field_is_refused(tmp_path, field):
         load_manifest(tmp_path)
 
 
-def test_a_roster_has_only_the_options_that_are_on_since_older_versions_refuse_unknown_ones():
+def test_a_roster_file_stores_only_enabled_options_so_older_versions_can_read_it():
     made = roster.new_roster(1, 0, ("dkv",), **ClusterSpec(tokens=True).node_options())
     assert {*SWITCHES} & json.loads(roster.encode(made)).keys() == {"tokens"}
     assert roster.decode(roster.encode(made)) == made
 
 
 @pytest.mark.parametrize("options", [{"tls": True, "tokens": True}, {"encrypted": True}, {"groups": 2}])
-def test_dkvs_options_are_refused_for_another_system(options):
+def test_dkv_only_options_are_refused_for_another_system(options):
     with pytest.raises(UsageError, match="for dkv, not for etcd"):
         ClusterSpec.of(options).check_fits("etcd")

@@ -42,7 +42,9 @@ def corrupt(run_dir: RunDir, name: str, *, force: bool = False) -> list[str]:
         (5, Layout(4, 2), 0),
     ],
 )
-def test_more_than_a_minority_of_any_group_takes_force(tmp_path: Path, count: int, layout: Layout, spare: int) -> None:
+def test_corrupting_more_than_a_minority_of_any_group_requires_force(
+    tmp_path: Path, count: int, layout: Layout, spare: int
+) -> None:
     run_dir, last = stopped(tmp_path, count, layout), f"n{spare + 1}"
     for number in range(1, spare + 1):
         assert "WARNING" not in " ".join(corrupt(run_dir, f"n{number}"))
@@ -53,7 +55,7 @@ def test_more_than_a_minority_of_any_group_takes_force(tmp_path: Path, count: in
     assert (run_dir.data(last) / "log").read_bytes() != b"data"
 
 
-def test_a_node_that_was_ready_again_counts_no_more(tmp_path: Path) -> None:
+def test_a_corrupted_node_that_became_ready_again_no_longer_counts_as_damaged(tmp_path: Path) -> None:
     run_dir = stopped(tmp_path, 3, Layout())
     corrupt(run_dir, "n1")
     with run_dir.out("n1").open("a") as out:
@@ -61,7 +63,7 @@ def test_a_node_that_was_ready_again_counts_no_more(tmp_path: Path) -> None:
     assert corrupt(run_dir, "n2")[0].startswith("n2: ")
 
 
-def test_there_must_be_such_a_node(tmp_path: Path) -> None:
+def test_corrupt_refuses_a_missing_cluster_or_an_unknown_node(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="there is no cluster"):
         corrupt(RunDir(tmp_path), "n1")
     with pytest.raises(UsageError, match="no node is called n4"):
@@ -73,7 +75,7 @@ def voter(name: str, role: str = "follower", identity: str = "") -> Member:
     return Member(name, "127.0.0.1:1", State.RUNNING, pid=1, status=status)
 
 
-def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
+def test_a_damaged_node_is_shown_as_damaged_and_does_not_count_towards_the_majority() -> None:
     damaged = replace(voter("n3"), status=None, damage=str(Damage("a bad block", "no leader")))
     survey = Survey((voter("n1", "leader"), voter("n2"), damaged))
     assert survey.role(damaged) == "damaged"
@@ -82,7 +84,7 @@ def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
     assert not quorum_runs(Survey((voter("n1"), Member("n2", "", State.KILLED), damaged)))
 
 
-def test_a_new_identity_in_the_same_process_is_told() -> None:
+def test_a_node_that_rejoins_with_a_new_identity_is_reported_as_a_change() -> None:
     before, after = (Survey((voter("n1", "leader"), voter("n2"), voter("n3", identity=i))) for i in ("n3.a", "n3.b"))
     assert changes(before, after) == ["n3 has rejoined as n3.b"]
 

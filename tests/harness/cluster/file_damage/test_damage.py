@@ -33,12 +33,12 @@ def drawn(aim: Aim, count: int = 300) -> list[Damage]:
     return [choose(FILES, aim, random.Random(seed)) for seed in range(count)]
 
 
-def test_a_seed_decides_whatever_the_order_of_the_files() -> None:
+def test_the_chosen_damage_depends_on_the_seed_but_not_on_the_file_order() -> None:
     assert drawn(Aim()) == [choose(FILES[::-1], Aim(), random.Random(seed)) for seed in range(300)]
     assert {damage.kind for damage in drawn(Aim())} == set(DamageKind)
 
 
-def test_new_files_are_hit_most_and_every_file_at_times() -> None:
+def test_damage_hits_recent_files_most_often_and_every_file_sometimes() -> None:
     hits = Counter(damage.file.name for damage in drawn(Aim(DamageKind.LOSE_FILE), 2000))
     assert [name for name, _ in hits.most_common()] == ["log", "old", "zeros", "empty"]
 
@@ -51,7 +51,7 @@ def test_damage_is_aimed_at_data_and_not_at_preallocated_zeros() -> None:
     assert {any(damage.data) for damage in blocks} == {False, True}
 
 
-def test_an_offset_is_kept_and_chooses_a_file_that_has_it() -> None:
+def test_a_given_offset_is_used_and_selects_a_file_that_contains_it() -> None:
     found = {(damage.file.name, damage.kind, damage.offset) for damage in drawn(Aim(offset=BLOCK_BYTES + 7))}
     assert found == {
         ("log", DamageKind.FLIP_BIT, BLOCK_BYTES + 7),
@@ -71,7 +71,7 @@ def test_an_offset_is_kept_and_chooses_a_file_that_has_it() -> None:
         (FILES, Aim(DamageKind.LOSE_FILE, offset=1), "affects the whole file"),
     ],
 )
-def test_what_cannot_be_done_is_refused(files: list[DataFile], aim: Aim, why: str) -> None:
+def test_damage_that_no_file_allows_is_refused(files: list[DataFile], aim: Aim, why: str) -> None:
     with pytest.raises(Refused, match=why):
         choose(files, aim, random.Random(0))
 
@@ -85,7 +85,7 @@ def laid_out(directory: Path) -> Path:
 
 @pytest.mark.parametrize("kind", DamageKind)
 @pytest.mark.slow
-def test_exactly_one_file_changes_and_as_it_is_told(tmp_path: Path, kind: DamageKind) -> None:
+def test_corrupt_changes_exactly_one_file_and_exactly_as_it_reports(tmp_path: Path, kind: DamageKind) -> None:
     for seed in range(40):
         damage = data_files.corrupt(laid_out(tmp_path), Aim(kind), random.Random(seed), data_files.SET_ASIDE)
         now = {name: (tmp_path / name).read_bytes() for name in CONTENTS if (tmp_path / name).exists()}
@@ -102,7 +102,7 @@ def test_exactly_one_file_changes_and_as_it_is_told(tmp_path: Path, kind: Damage
             assert now.get(name) == (was[:at] if kind is DamageKind.CUT_FILE else None)
 
 
-def test_a_scan_finds_the_data_and_follows_no_link(tmp_path: Path) -> None:
+def test_a_file_scan_finds_the_data_extents_and_follows_no_symlink(tmp_path: Path) -> None:
     data, outside = laid_out(tmp_path / "data"), laid_out(tmp_path / "outside")
     (data / "folder").symlink_to(outside)
     (data / "file").symlink_to(outside / "log")
@@ -126,6 +126,8 @@ def test_a_scan_finds_the_data_and_follows_no_link(tmp_path: Path) -> None:
         ("ready corrupted damaged ready damaged", True, 1),
     ],
 )
-def test_a_report_of_damage_needs_a_cause(events: str, is_pending: bool, uncaused: int) -> None:
+def test_the_damage_log_flags_damage_reports_without_an_injected_cause(
+    events: str, is_pending: bool, uncaused: int
+) -> None:
     lines = ["no JSON", "[]", *(json.dumps({"event": event, "what": "a bad block"}) for event in events.split())]
     assert damage_log.parse("\n".join(lines)) == DamageLog(is_pending, ("a bad block",) * uncaused)

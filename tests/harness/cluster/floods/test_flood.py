@@ -92,7 +92,7 @@ async def test_a_flood_stays_at_a_busy_node_and_leaves_a_broken_or_silent_one(
 
 
 @pytest.mark.slow
-def test_a_flood_ends_when_its_starter_is_killed(nodes: list[ScriptedNode], tmp_path: Path) -> None:
+def test_a_flood_ends_when_the_process_that_started_it_is_killed(nodes: list[ScriptedNode], tmp_path: Path) -> None:
     script = f"""
 import pathlib, sys
 from dkv_harness.cluster.operator import Operator, RunDir
@@ -150,7 +150,7 @@ def flood_in_each_way(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_each_kind_is_served_with_tls_and_tokens_and_an_unserved_flood_misses_its_event(tmp_path: Path) -> None:
+async def test_each_flood_kind_works_with_tls_and_tokens_and_an_unserved_flood_is_an_error(tmp_path: Path) -> None:
     system = DkvSystem(RunDir(tmp_path), ClusterSpec(nodes=1, tls=True, tokens=True))
     cluster = Cluster(system.run_dir, random.Random(), lambda _: None)
     await system.start()

@@ -30,7 +30,7 @@ def started(command: str | None) -> str:
 
 
 @pytest.mark.slow
-def test_an_unpacked_wheel_and_two_of_one_version(tmp_path: Path) -> None:
+def test_unpacked_wheels_run_as_builds_and_equal_versions_get_distinct_names(tmp_path: Path) -> None:
     folders = [unpacked(tmp_path / name, "__version__ = '0.0.7'") for name in ("a folder", "b", "c")]
     found = builds(folders)
     assert [build.name for build in found] == ["dkv-0.0.7", "dkv-0.0.7-2", "dkv-0.0.7-3"]
@@ -40,7 +40,7 @@ def test_an_unpacked_wheel_and_two_of_one_version(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
-def test_a_checkout_tells_its_commit(tmp_path: Path) -> None:
+def test_a_build_from_a_git_checkout_is_named_after_its_commit(tmp_path: Path) -> None:
     folder = unpacked(tmp_path, "__version__ = '0.0.7'")
     who = ("-c", "user.name=a", "-c", "user.email=a@b")
     for words in (("init", "-q"), ("add", "dkv/__init__.py"), (*who, "commit", "-qm", "A commit")):
@@ -51,7 +51,7 @@ def test_a_checkout_tells_its_commit(tmp_path: Path) -> None:
     assert f"commit {told.stdout[:7]}" in build.version
 
 
-def test_a_virtual_environment_runs_by_its_own_python(tmp_path: Path) -> None:
+def test_a_build_in_a_virtual_environment_runs_with_that_environments_python(tmp_path: Path) -> None:
     python = tmp_path / "bin" / "python"
     python.parent.mkdir()
     python.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
@@ -65,7 +65,7 @@ def test_a_virtual_environment_runs_by_its_own_python(tmp_path: Path) -> None:
     ("text", "told"),
     [(None, "no dkv is there"), ("import nowhere_to_be_found", "No module named 'nowhere_to_be_found'")],
 )
-def test_a_folder_that_has_none_is_refused(tmp_path: Path, text: str | None, told: str) -> None:
+def test_a_folder_without_a_usable_dkv_build_is_refused(tmp_path: Path, text: str | None, told: str) -> None:
     if text is not None:
         unpacked(tmp_path, text)
     with pytest.raises(UsageError, match=told):
@@ -73,7 +73,7 @@ def test_a_folder_that_has_none_is_refused(tmp_path: Path, text: str | None, tol
 
 
 @pytest.mark.slow
-def test_a_build_takes_part_like_any_peer(tmp_path: Path) -> None:
+def test_another_build_joins_the_benchmark_like_any_other_system(tmp_path: Path) -> None:
     others = builds([unpacked(tmp_path, "__version__ = '0.0.7'")])
     programs = Programs(builds=others)
     assert lineup.chosen("etcd,none", others) == ("dkv", "dkv-0.0.7", "etcd-grpc", "etcd")

@@ -46,7 +46,7 @@ def importable(monkeypatch):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("on_loop", [False, True])
-async def test_a_job_larger_than_the_pipe_and_messages_both_ways(on_loop):
+async def test_a_child_gets_a_job_larger_than_the_pipe_buffer_and_exchanges_messages(on_loop):
     async def receive(kind):
         return await child.receive_async(kind) if on_loop else child.receive(kind)
 
@@ -71,7 +71,7 @@ async def test_a_job_larger_than_the_pipe_and_messages_both_ways(on_loop):
         ("hang", 0.1, ChildLost, "^the child did not answer within 0.1 s, and was killed$"),
     ],
 )
-def test_what_the_parent_is_told_of_a_child_without_a_first_message(order, start_s, error, text):
+def test_the_parent_gets_an_explanatory_error_if_the_child_sends_no_first_message(order, start_s, error, text):
     child = ChildProcess("the child", work, Job(order), start_s=start_s, is_quiet=True)
     with pytest.raises(error, match=text):
         child.receive(Job)
@@ -79,7 +79,7 @@ def test_what_the_parent_is_told_of_a_child_without_a_first_message(order, start
     assert child.exit_code is not None
 
 
-def test_a_child_gets_its_grace_after_the_parent_was_killed_and_no_more(tmp_path):
+def test_a_child_can_clean_up_after_its_parent_is_killed_and_then_exits(tmp_path):
     script = f"""
 from {__name__} import *
 child = ChildProcess("the child", work, Job("tidy", {str(tmp_path / "note")!r}), grace_s=2, is_quiet=True)

@@ -26,7 +26,9 @@ DISK = "25 1 8:1 / / rw - ext4 /dev/sda1 rw\n"
     ],
     ids=["none", "another controller", "both versions", "version 2", "a container", "not below the mount"],
 )
-def test_places(mounts: str, memberships: str, found: list[tuple[str, int]]) -> None:
+def test_cgroup_paths_and_versions_are_derived_from_mounts_and_memberships(
+    mounts: str, memberships: str, found: list[tuple[str, int]]
+) -> None:
     assert [(str(group.path), group.version) for group in groups_of(mounts, memberships)] == found
 
 
@@ -47,7 +49,7 @@ FILES_V2 = {"cpu.stat": "usage_usec 9\nthrottled_usec 2500000\n"}
     ],
     ids=["v1", "v1 unlimited", "v2", "v2 unlimited", "v2 without the controller", "not mounted", "an ancestor"],
 )
-def test_quota_of_a_process(tmp_path, monkeypatch, mount, files, quota) -> None:
+def test_a_processs_cpu_quota_is_read_from_its_cgroup_files(tmp_path, monkeypatch, mount, files, quota) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(control_groups, "MOUNTS", Path("mounts"))
     monkeypatch.setattr(control_groups, "PROCESSES", tmp_path)

@@ -57,7 +57,7 @@ def log_in(folder: Path) -> bytes:
     ],
     ids=["stopped", "killed", "stopped below a wrapper", "killed below a wrapper"],
 )
-async def test_the_log_pipe_finishes_after_its_node(tmp_path, script, number):
+async def test_a_log_pipe_writes_its_remaining_output_after_the_node_is_signalled(tmp_path, script, number):
     async with started(tmp_path, script) as child:
         await until_node_is_found(child)
         child.signal(number)
@@ -93,7 +93,7 @@ async def test_a_wrapper_and_its_node_end_together(tmp_path, victim):
     assert child.exit_code == -signal.SIGKILL
 
 
-async def test_resuming_reaches_what_was_paused_before_the_node_was_known(tmp_path, monkeypatch):
+async def test_sigcont_also_reaches_processes_paused_before_the_nodes_pid_was_known(tmp_path, monkeypatch):
     monkeypatch.setattr(node_process, "LEFTOVER_GRACE_S", 0)
     async with started(tmp_path, "sleep 300 & exec sleep 300") as child:
         await until(psutil.Process(child.pid).children)

@@ -14,14 +14,14 @@ from dkv_harness.runtime import linux
 
 @pytest.mark.parametrize("share", [0.05, 0.15, 0.9])
 @pytest.mark.parametrize("tick_s", [TICK_S, 8 * TICK_S], ids=["punctual checks", "late checks"])
-def test_a_busy_process_gets_its_share(share, tick_s):
+def test_a_busy_process_gets_its_configured_cpu_share(share, tick_s):
     budget = Budget(0, 0)
     for number in range(1, round(100 / tick_s)):
         budget.update(share, number * tick_s, budget.cpu_s + (tick_s if budget.left_s >= 0 else 0))
     assert budget.cpu_s == pytest.approx(100 * share, rel=0.01)
 
 
-def test_an_idle_process_saves_only_a_short_burst():
+def test_an_idle_process_accumulates_cpu_budget_for_only_a_short_burst():
     budget = Budget(0, 0)
     budget.update(0.2, 3600, 0)
     assert budget.left_s == 0.2 * SAVED_S
@@ -36,7 +36,7 @@ async def wait_until(condition):
 
 @pytest.mark.asyncio
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of a second SIGSTOP")
-async def test_a_process_runs_after_its_last_hold_and_another_sigstop_is_a_pause(tmp_path):
+async def test_a_process_resumes_after_its_last_hold_and_a_foreign_sigstop_counts_as_a_pause(tmp_path):
     child = Child("n1", tmp_path / "log", tmp_path / "out", str(tmp_path), {})
     child.start(["sleep", "60"], lambda _: None)
     try:
@@ -55,5 +55,5 @@ async def test_a_process_runs_after_its_last_hold_and_another_sigstop_is_a_pause
 
 
 @pytest.mark.parametrize(("left_s", "steady_s"), [(0.01, 0.01), (0, 0), (-0.01, 0.05)])
-def test_the_next_check_is_due_when_the_budget_can_change_its_sign(left_s, steady_s):
+def test_the_next_cpu_check_is_due_when_the_budget_could_cross_zero(left_s, steady_s):
     assert Budget(0, 0, left_s).steady_s(0.2) == pytest.approx(steady_s)

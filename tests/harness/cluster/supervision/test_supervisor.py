@@ -37,11 +37,13 @@ def told_of(of: roster.Roster, name: str, home: Home) -> list[str]:
         (True, "n3", ["127.0.0.1:11001", "127.0.0.1:11002"]),
     ],
 )
-def test_only_the_first_node_founds_and_only_once(founded: bool, name: str, expected: list[str]) -> None:
+def test_only_the_first_node_of_an_unfounded_cluster_starts_without_join_targets(
+    founded: bool, name: str, expected: list[str]
+) -> None:
     assert told_of(replace(THREE, founded=founded), name, NEW) == expected
 
 
-def test_dkv() -> None:
+def test_a_dkv_nodes_command_line_has_its_id_addresses_and_data_directory() -> None:
     assert command_line(THREE, "n1", NEW) == [
         *("dkv", "serve", "--id", "n1", "--rest", "127.0.0.1:30001", "--raft", "127.0.0.1:17001"),
         *("--data-dir", "/data"),
@@ -49,13 +51,13 @@ def test_dkv() -> None:
     ]
 
 
-def test_a_key_where_it_was_asked_for() -> None:
+def test_the_gossip_key_flag_is_passed_only_to_an_encrypted_cluster() -> None:
     home = Home("/data", "/run/gossip.key")
     assert "--gossip-key" not in command_line(THREE, "n2", home)
     assert command_line(replace(THREE, encrypted=True), "n1", home)[-2:] == ["--gossip-key", "/run/gossip.key"]
 
 
-def test_a_fault_port_where_it_was_asked_for() -> None:
+def test_the_fault_port_flag_is_passed_to_all_nodes_when_fault_ports_are_enabled() -> None:
     broken = roster.new_roster(3, 200, ("dkv", "serve"), fault_ports=True)
     assert command_line(broken, "n2", NEW)[-2:] == ["--fault-port", "20202"]
     grown, node = roster.with_new_node(broken, 200)
@@ -63,7 +65,7 @@ def test_a_fault_port_where_it_was_asked_for() -> None:
     assert "--fault-port" in command_line(grown, "n4", NEW)
 
 
-def test_a_node_starts_where_it_lives() -> None:
+def test_a_node_placed_on_another_host_starts_with_its_command_prefix_and_address() -> None:
     away = roster.new_roster(2, 0, ("dkv", "serve"), places=lambda number: Place(f"10.0.0.{number}", ("enter", "it")))
     command = command_line(away, "n2", NEW)
     assert command[:4] == ["enter", "it", "dkv", "serve"]
@@ -85,7 +87,7 @@ supervisor.main()
 
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGCHLD"])
 @pytest.mark.slow
-def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path, name: str) -> None:
+def test_a_signal_during_the_supervisors_shutdown_leaves_its_log_complete(tmp_path: Path, name: str) -> None:
     # The only node stops the supervisor.
     RunDir(tmp_path).save(roster.new_roster(1, 0, ("sh", "-c", "kill $PPID")))
     command = [sys.executable, "-c", SIGNALLED_WHILE_CLOSING, "--dir", str(tmp_path), name]
@@ -96,7 +98,9 @@ def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path,
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_nodes_that_come_and_go_leave_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_adding_and_dropping_nodes_leaks_no_file_descriptors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(Supervisor, "_launch", lambda *_: None)
     supervisor = Supervisor(RunDir(tmp_path), THREE, str(tmp_path), -1, None, "")
     before = psutil.Process().num_fds()

@@ -45,13 +45,13 @@ def has(interface: Interface, definition: Definition) -> bool:
 
 
 @pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
-def test_an_interface_has_a_definition_unless_it_states_why_not(definition: Definition) -> None:
+def test_every_verb_is_offered_in_every_interface_unless_it_states_why_not(definition: Definition) -> None:
     lacking = {interface for interface in Interface if not has(interface, definition)}
     assert lacking == {interface for interface, reason in definition.absent.items() if reason}
 
 
 @pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
-def test_the_manual_has_a_row_for_each_definition(definition: Definition) -> None:
+def test_the_manual_has_a_row_for_each_verb(definition: Definition) -> None:
     manual = (ROOT / "harness/docs/testbed-reference.md").read_text()
     rows = [row for row in manual.splitlines() if row.startswith("|")]
     (row,) = [row for row in rows if re.search(rf"`{definition.name}[ `]", row.split("|")[1])]
@@ -70,7 +70,7 @@ def test_each_simple_fault_is_shown_under_its_name(fault: SimpleFault) -> None:
     assert "n1" in sentence
 
 
-def test_a_fault_without_a_definition_is_shown_too() -> None:
+def test_an_unknown_fault_reported_by_a_node_is_still_shown() -> None:
     states = {"n1": {"disk": {"made_up": True, "full": False}, "clock": {"made_up": {"rate": 2.0, "offset_s": 7.0}}}}
     assert Broken(settings=settings_of(states, {})).sentences() == [
         "n1 has disk.made_up = True",
@@ -78,7 +78,7 @@ def test_a_fault_without_a_definition_is_shown_too() -> None:
     ]
 
 
-def test_a_new_simple_fault_gets_a_kind_for_chaos() -> None:
+def test_a_new_simple_fault_automatically_becomes_a_chaos_fault_kind() -> None:
     kind = kind_of(replace(LOSS, name="lossy-link"))()
     assert (kind.name, kind.needs) == ("lossy-link", {LOSS.needs})
     assert kind.draw(random.Random(1), ClusterShape(3)).parameters == {"shape": {"loss": 0.2}}
@@ -88,19 +88,21 @@ def test_a_new_simple_fault_gets_a_kind_for_chaos() -> None:
     ("name", "parameters"),
     [("slow-link", {"shape": {"delay_s": 0.1}}), ("slow-disk", {"fsync_delay_s": 0.2}), ("slow-cpu", {"share": 0.1})],
 )
-def test_the_slow_kinds_draw_what_they_were_released_with(name: str, parameters: dict[str, object]) -> None:
+def test_the_slow_fault_kinds_draw_the_same_parameters_as_when_released(
+    name: str, parameters: dict[str, object]
+) -> None:
     draft = catalog.KINDS[name].draw(random.Random(1), ClusterShape(3))
     assert (draft.duration_s, draft.targets, draft.parameters) == (3.672, ("leader",), parameters)
 
 
-def test_older_names_keep_their_meanings() -> None:
+def test_older_command_names_remain_aliases_of_the_new_names() -> None:
     for alias, name in {"cut": "one-way", "slow": "slow-link", "throttle": "slow-cpu"}.items():
         assert verbs.commands[alias] is verbs.commands[name]
         assert BY_NAME[alias] is BY_NAME[name]
         assert BY_NAME[name].verb == alias
 
 
-def test_which_commands_report_a_successor_and_which_can_be_clicked() -> None:
+def test_the_expected_commands_report_a_new_leader_or_are_clickable() -> None:
     commands = offered(Interface.COMMAND)
     deposing = {"kill", "pause", "isolate", "partition", "cut", "stop", "restart", "roll", "leave", "remove"}
     assert {each.verb for each in commands if each.deposes} == deposing
@@ -125,7 +127,9 @@ def test_which_commands_report_a_successor_and_which_can_be_clicked() -> None:
         (arguments.WALL_JUMP, "-1h30m", -5400),
     ],
 )
-def test_quantities(quantity: arguments.Quantity, text: str, value: float) -> None:
+def test_quantities_with_units_are_parsed_to_their_values(
+    quantity: arguments.Quantity, text: str, value: float
+) -> None:
     assert quantity.parse(text) == pytest.approx(value)
 
 
@@ -138,13 +142,13 @@ def test_quantities(quantity: arguments.Quantity, text: str, value: float) -> No
         (arguments.WALL_JUMP, ["", "-", "5", "0s", "--5s", "300000h"]),
     ],
 )
-def test_texts_that_are_no_quantity(quantity: arguments.Quantity, texts: list[str]) -> None:
+def test_an_invalid_quantity_is_a_usage_error(quantity: arguments.Quantity, texts: list[str]) -> None:
     for text in texts:
         with pytest.raises(UsageError, match="is not a"):
             quantity.parse(text)
 
 
 @pytest.mark.parametrize("words", ["n1 -1h -o json", "-o json n1 -1h", "n1 -o json -- -1h"])
-def test_a_negative_jump_is_no_option(words: str) -> None:
+def test_a_negative_clock_jump_is_parsed_as_an_argument_not_an_option(words: str) -> None:
     given = verbs.commands["wall-jump"].make_context("wall-jump", words.split()).params
     assert {"n1", "-1h", "json"} <= {*given.values()}

@@ -29,18 +29,18 @@ def cut(document: dict[str, Any]) -> list[str]:
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("50ms", 0.05), ("1.5s", 1.5), ("0ms", 0.0), ("60s", 60.0)])
-def test_durations(text: str, seconds: float) -> None:
+def test_parse_duration_converts_text_to_seconds(text: str, seconds: float) -> None:
     assert arguments.parse_duration(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "50", "-1s", "fast", "61s", "5m"])
-def test_no_durations(text: str) -> None:
+def test_an_invalid_duration_is_a_usage_error(text: str) -> None:
     with pytest.raises(UsageError):
         arguments.parse_duration(text)
 
 
 @pytest.mark.slow
-def test_partition_isolate_slow_and_heal(harness: Harness) -> None:
+def test_partition_isolate_slow_and_heal_change_the_reported_link_faults(harness: Harness) -> None:
     harness.up("3")
     assert cut(harness.run("-o", "json", "partition", "n1/n2,n3").last) == ["n1>n2", "n1>n3", "n2>n1", "n3>n1"]
     assert "cut: n1 ↮ n2, n1 ↮ n3" in harness.run("status").out
@@ -65,7 +65,7 @@ def test_partition_isolate_slow_and_heal(harness: Harness) -> None:
 
 
 @pytest.mark.slow
-def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
+def test_link_commands_fail_on_a_cluster_without_fault_ports(harness: Harness) -> None:
     harness.up("2", "--no-fault-port")
     for done in (harness.run("isolate", "n1"), harness.run("heal")):
         assert done.code == 1
@@ -74,7 +74,7 @@ def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "10", "0%", "101%", "0.1", "-5%"])
-def test_no_shares(text: str) -> None:
+def test_an_invalid_share_is_a_usage_error(text: str) -> None:
     with pytest.raises(UsageError):
         arguments.parse_share(text)
 
@@ -161,7 +161,7 @@ def test_the_roles_of_one_command_get_distinct_nodes(harness: Harness) -> None:
 
 
 @pytest.mark.slow
-def test_roles_beside_dead_and_paused_nodes(harness: Harness) -> None:
+def test_role_selectors_work_while_some_nodes_are_dead_or_paused(harness: Harness) -> None:
     harness.up("3")
     cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
     harness.run("kill", "n3")

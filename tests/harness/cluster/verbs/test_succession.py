@@ -42,7 +42,9 @@ def followed(*surveys: Survey) -> Succession:
         ((BEFORE, BEFORE), 0.05, ""),
     ],
 )
-def test_the_successor_and_the_time_without_a_leader(surveys: tuple[Survey, ...], acted_s: float, told: str) -> None:
+def test_a_command_reports_the_new_leader_and_the_time_without_one(
+    surveys: tuple[Survey, ...], acted_s: float, told: str
+) -> None:
     assert "".join(followed(*surveys).sentences(acted_s)) == told
 
 
@@ -64,7 +66,9 @@ def test_a_successor_is_awaited_only_while_a_majority_can_elect_one(survey: Surv
 @pytest.mark.parametrize(
     ("ending", "survey", "is_awaited"), [("n1", BEFORE, True), ("n1", AFTER, False), ("n2", BEFORE, False)]
 )
-def test_a_successor_is_awaited_while_an_ending_node_still_leads(ending: str, survey: Survey, is_awaited: bool) -> None:
+def test_a_successor_is_awaited_while_a_stopping_node_still_leads(
+    ending: str, survey: Survey, is_awaited: bool
+) -> None:
     succession = followed(BEFORE, survey)
     succession.expect_end([ending])
     assert succession.is_pending is is_awaited

@@ -39,7 +39,7 @@ def table(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [line for line in printed(capsys) if line.startswith("n")]
 
 
-def test_paper_has_room_for_everything(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_status_table_has_all_columns_when_not_printed_to_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     head, first, second = table(capsys)
     assert head.split() == ["name", "state", "role", "gossip", "term", "commit", "applied", "lag", "pid", "memory",
                             "cpu", "url"]  # fmt: skip
@@ -55,7 +55,7 @@ def terminal(monkeypatch: pytest.MonkeyPatch, width: int) -> None:
 
 
 @pytest.mark.parametrize(("width", "whole"), [(30, False), (50, False), (80, False), (110, False), (140, True)])
-def test_a_terminal_gets_what_it_has_room_for(
+def test_the_status_table_is_shortened_to_fit_the_terminal_width(
     width: int, whole: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal(monkeypatch, width)
@@ -67,7 +67,7 @@ def test_a_terminal_gets_what_it_has_room_for(
     assert "127.0.0.1:30001" in lines[1]
 
 
-def test_names_and_addresses_are_whole_where_much_is_to_be_told(
+def test_names_and_addresses_are_not_truncated_in_a_crowded_row(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal(monkeypatch, 80)
@@ -80,7 +80,7 @@ def test_names_and_addresses_are_whole_where_much_is_to_be_told(
     assert len(row) <= 80
 
 
-def test_what_doctor_has_to_say_is_there_at_80_columns(
+def test_doctors_findings_fit_into_80_columns(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal(monkeypatch, 80)

@@ -67,7 +67,7 @@ print(open("link").read())
 CONTENTS = "print(sorted((name, open(name).read()) for name in os.listdir()))"
 
 
-def test_each_way_to_flush_counts_and_nothing_else(mount: Mount, tmp_path: Path) -> None:
+def test_only_data_flushed_by_one_of_the_sync_methods_survives_a_power_loss(mount: Mount, tmp_path: Path) -> None:
     assert run(mount, tmp_path, WAYS) == "oneone\n"
     mount.cut_power()
     mount.set_faults({})
@@ -91,13 +91,13 @@ for name, flags in (("durable", os.O_DSYNC), ("not", 0)):
 """
 
 
-def test_an_asynchronous_write_with_o_dsync_stays(mount: Mount, tmp_path: Path) -> None:
+def test_an_asynchronous_write_with_o_dsync_survives_a_power_loss(mount: Mount, tmp_path: Path) -> None:
     assert run(mount, tmp_path, ASYNCHRONOUS) == ""
     mount.cut_power()
     assert [(tmp_path / "data" / name).read_bytes()[:3] for name in ("durable", "not")] == [b"new", b"old"]
 
 
-def test_without_a_fault_it_is_like_a_real_folder(mount: Mount, tmp_path: Path) -> None:
+def test_without_faults_the_mounted_disk_behaves_like_a_real_folder(mount: Mount, tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     command = [*mount.entry, sys.executable, random_calls.__file__, str(tmp_path / "data"), str(tmp_path / "real")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=4 * PATIENCE_S)
@@ -107,13 +107,15 @@ def test_without_a_fault_it_is_like_a_real_folder(mount: Mount, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("faults", "told"), [(Faults(full=True), "No space"), (Faults(io_error=True), "Input/output")])
-def test_a_program_meets_the_error(mount: Mount, tmp_path: Path, faults: Faults, told: str) -> None:
+def test_a_program_on_the_mounted_disk_gets_the_injected_error(
+    mount: Mount, tmp_path: Path, faults: Faults, told: str
+) -> None:
     mount.set_faults(asdict(faults))
     assert told in run(mount, tmp_path, "open('x', 'w')")
     assert mount.effects() == 1
 
 
-def test_a_program_keeps_its_working_directory(mount: Mount) -> None:
+def test_a_program_started_in_the_mount_namespace_keeps_its_working_directory(mount: Mount) -> None:
     assert subprocess.check_output([*mount.entry, "pwd", "-P"], text=True) == f"{os.getcwd()}\n"
 
 
@@ -128,7 +130,7 @@ input()
 """
 
 
-def test_nothing_outlives_a_testbed_that_is_killed(tmp_path: Path) -> None:
+def test_killing_the_testbed_ends_all_processes_of_its_mount(tmp_path: Path) -> None:
     command = [sys.executable, "-c", TESTBED, str(tmp_path / "data")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as testbed:
         assert testbed.stdout.readline() == "runs\n"
@@ -148,7 +150,7 @@ def is_zombie(process: psutil.Process) -> bool:
         return True
 
 
-def test_without_the_right_to_mount() -> None:
+def test_the_fault_disk_is_available_to_an_unprivileged_user() -> None:
     """A user namespace stands in for a user who is not root: the program that it starts has no capabilities."""
     as_user = ["unshare", "--map-user=1000", "--map-group=1000"]
     if subprocess.run([*as_user, "true"], capture_output=True).returncode != 0:

@@ -109,7 +109,7 @@ def folder(tmp_path: Path) -> Iterator[Folder]:
         ("link /x /old, rename /x /old, flush /", {"/old": b"old", "/x": b"old"}),
     ],
 )
-def test_what_a_power_loss_leaves(folder: Folder, steps: str, left: dict[str, bytes | None]) -> None:
+def test_a_power_loss_keeps_only_flushed_changes(folder: Folder, steps: str, left: dict[str, bytes | None]) -> None:
     folder.do(steps)
     folder.disk.cut_power()
     assert folder.tree() == left
@@ -142,7 +142,7 @@ def step(folder: Folder, rng: random.Random) -> str | None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_each_file_is_as_it_was_last_flushed(folder: Folder, seed: int) -> None:
+def test_after_a_power_loss_each_file_has_its_last_flushed_contents(folder: Folder, seed: int) -> None:
     rng, flushed = random.Random(seed), {folder.real("/old").stat().st_ino: b"old"}
     with ExitStack() as held:  # An inode that is open does not get another file's number.
         held.enter_context(folder.real("/old").open("rb"))
@@ -169,7 +169,7 @@ def test_a_rename_that_fails_keeps_its_target(folder: Folder) -> None:
     assert folder.tree() == {"/a": None, "/a/b": None, "/old": b"old"}
 
 
-def test_holes_are_not_read_when_a_file_is_cut(folder: Folder) -> None:
+def test_truncating_a_large_sparse_file_is_undone_by_a_power_loss(folder: Folder) -> None:
     """Read as zeros they would overflow the log, and the truncation would count as durable."""
     folder.write("/old", b"end", 1 << 28)
     folder.do("flush /old, empty /old")
@@ -187,7 +187,9 @@ def test_holes_are_not_read_when_a_file_is_cut(folder: Folder) -> None:
         ("empty /old, write /old, flush /old", [{"/old": b"new"}]),
     ],
 )
-def test_what_tearing_may_leave(tmp_path: Path, steps: str, states: list[dict[str, bytes]]) -> None:
+def test_a_power_loss_with_torn_writes_leaves_exactly_the_expected_states(
+    tmp_path: Path, steps: str, states: list[dict[str, bytes]]
+) -> None:
     left = set()
     for seed in range(20):
         (folder := Folder(tmp_path / str(seed))).do(steps)
@@ -197,7 +199,7 @@ def test_what_tearing_may_leave(tmp_path: Path, steps: str, states: list[dict[st
     assert left == {frozenset(state.items()) for state in states}
 
 
-def test_a_loss_names_its_files(folder: Folder) -> None:
+def test_a_power_loss_reports_the_files_that_lost_changes(folder: Folder) -> None:
     folder.do("mkdir /a, flush /, write /a/x, write /a/x, write /old, unlink /old")
     assert folder.disk.cut_power().files == ["a/x (2 writes, 1 creation)", "old (1 write, 1 removal)"]
     folder.disk.set_faults(Faults())
@@ -223,7 +225,9 @@ def test_a_torn_write_keeps_whole_sectors(folder: Folder) -> None:
         (Faults(io_error=True), "unlink /old", None),
     ],
 )
-def test_what_a_fault_refuses(folder: Folder, faults: Faults, steps: str, number: int | None) -> None:
+def test_each_disk_fault_fails_the_expected_operations_with_its_errno(
+    folder: Folder, faults: Faults, steps: str, number: int | None
+) -> None:
     folder.disk.set_faults(faults)
     if number is None:
         folder.do(steps)
@@ -237,7 +241,9 @@ def test_what_a_fault_refuses(folder: Folder, faults: Faults, steps: str, number
 @pytest.mark.parametrize(
     ("end", "is_flushed"), [(Disk.cut_power, False), (lambda disk: disk.set_faults(Faults()), True)]
 )
-def test_a_slow_flush_counts_only_if_it_returns(folder: Folder, end: Callable[[Disk], None], is_flushed: bool) -> None:
+def test_a_slow_flush_makes_data_durable_only_if_it_returns(
+    folder: Folder, end: Callable[[Disk], None], is_flushed: bool
+) -> None:
     folder.write("/old")
     folder.disk.set_faults(Faults(fsync_delay_s=200.0))
     with ThreadPoolExecutor(1) as thread:
@@ -250,7 +256,7 @@ def test_a_slow_flush_counts_only_if_it_returns(folder: Folder, end: Callable[[D
     assert folder.tree() == {"/old": b"new" if is_flushed else b"old"}
 
 
-def test_a_file_from_before_a_power_loss_takes_no_more_writes(folder: Folder) -> None:
+def test_writes_to_a_descriptor_opened_before_a_power_loss_are_dropped(folder: Folder) -> None:
     with folder.opened("/old") as descriptor:
         folder.disk.cut_power()
         folder.disk.set_faults(Faults())

@@ -44,7 +44,7 @@ CHANGES = {
         ("create a/x, move a b, create b/y", Y, ""),
     ],
 )
-def test_names(done: str, flushed: int, lost: str) -> None:
+def test_a_flush_makes_only_the_related_name_changes_durable(done: str, flushed: int, lost: str) -> None:
     log = Unflushed()
     for name in done.split(", "):
         log.named(CHANGES[name])
@@ -52,7 +52,7 @@ def test_names(done: str, flushed: int, lost: str) -> None:
     assert log.lose().names == [CHANGES[name] for name in lost.split(", ") if name]
 
 
-def test_a_flush_keeps_the_new_name_of_a_folder_above() -> None:
+def test_flushing_a_file_makes_the_rename_of_its_parent_folder_durable() -> None:
     log = Unflushed()
     for name in ("move a b", "create b/y"):
         log.named(CHANGES[name])
@@ -61,7 +61,7 @@ def test_a_flush_keeps_the_new_name_of_a_folder_above() -> None:
 
 
 @pytest.mark.parametrize(("flushed", "lost"), [(X, [Y]), (Y, [X, X]), (A, [X, X, Y])])
-def test_a_flush_keeps_the_contents_of_one_file(flushed: int, lost: list[int]) -> None:
+def test_a_flush_makes_only_the_flushed_files_writes_durable(flushed: int, lost: list[int]) -> None:
     log = Unflushed()
     for inode in (X, Y, X):
         log.wrote(Write(inode, 0))
@@ -74,11 +74,11 @@ def test_a_flush_keeps_the_contents_of_one_file(flushed: int, lost: list[int]) -
     ("written", "tears"),
     [(range(512), []), (range(513), [512]), (range(511, 513), [512]), (range(512, 1600), [1024, 1536]), (range(0), [])],
 )
-def test_only_between_sectors_a_write_tears(written: range, tears: list[int]) -> None:
+def test_a_write_can_tear_only_at_sector_boundaries(written: range, tears: list[int]) -> None:
     assert list(Write(X, 0, written=written).tears) == tears
 
 
-def test_what_is_oldest_beyond_a_bound_is_durable() -> None:
+def test_the_oldest_unflushed_changes_become_durable_when_a_limit_is_exceeded() -> None:
     log = Unflushed(bytes_max=4 * ENTRY_BYTES, files_max=2, names_max=1)
     assert [log.wrote(Write(inode, 0)).files for inode in (X, Y, A)] == [[], [], [X]]
     assert log.wrote(Write(A, 0, ((0, bytes(ENTRY_BYTES + 1)),))).files == [Y]
@@ -86,7 +86,9 @@ def test_what_is_oldest_beyond_a_bound_is_durable() -> None:
 
 
 @pytest.mark.parametrize(("until_s", "files", "lost_s"), [(0, [], [1, 2, 3]), (2.5, [Y], [3]), (4, [X, Y], [])])
-def test_what_is_old_enough_stays(until_s: float, files: list[int], lost_s: list[int]) -> None:
+def test_unflushed_changes_become_durable_once_they_are_old_enough(
+    until_s: float, files: list[int], lost_s: list[int]
+) -> None:
     log = Unflushed()
     for at_s, inode in enumerate((X, Y, X), 1):
         log.wrote(Write(inode, 0, at_s=at_s))
@@ -131,7 +133,7 @@ def history(rng: random.Random, log: Unflushed, file: bytearray) -> tuple[bytes,
 
 
 @pytest.mark.parametrize("is_torn", [False, True])
-def test_a_file_is_as_it_was_flushed_or_as_a_torn_write_left_it(is_torn: bool) -> None:
+def test_after_a_power_loss_a_file_has_its_flushed_contents_or_a_torn_write(is_torn: bool) -> None:
     for seed in range(200):
         rng, log = random.Random(seed), Unflushed()
         file = bytearray(rng.randbytes(rng.randrange(2000)))

@@ -39,7 +39,9 @@ needs_the_library = pytest.mark.skipif(faketime.obstacle() is not None, reason=s
         (True, {"n1": 0.5, "n2": 2.0}, [0.0, 3.0]),
     ],
 )
-def test_what_clocks_gain_in_a_second(is_monotonic: bool, rates: dict[str, float], gained_s: list[float]) -> None:
+def test_clock_offsets_grow_according_to_the_drift_rates(
+    is_monotonic: bool, rates: dict[str, float], gained_s: list[float]
+) -> None:
     skews = Skews(is_monotonic, {"n1": 0.0, "n2": 0.0})
     for name, rate in rates.items():
         skews.drift(name, rate=rate)
@@ -111,7 +113,7 @@ async def under_fault(
 @needs_the_library
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_the_wall_clock_jumps_back_and_forth_alone(tmp_path: Path) -> None:
+async def test_a_wall_clock_jump_and_its_healing_leave_the_monotonic_clock_unchanged(tmp_path: Path) -> None:
     fired, (wall, monotonic) = await under_fault(Telling, tmp_path, "wall-jump", {"jump_s": -3000.0})
     assert fired
     assert [round(step, -3) for step in wall if abs(step) > 1000] == [-3000, 3000]
@@ -122,7 +124,9 @@ async def test_the_wall_clock_jumps_back_and_forth_alone(tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("kind", "parameters"), [("clock-jump", {"jump_s": 3000.0}), ("clock-rate", {"rate": 1e5})])
-async def test_the_monotonic_clock_gains_and_keeps_it(kind: str, parameters: dict[str, float], tmp_path: Path) -> None:
+async def test_a_monotonic_clock_fault_moves_the_clock_forward_permanently(
+    kind: str, parameters: dict[str, float], tmp_path: Path
+) -> None:
     began_s = time.monotonic()
     fired, (_, monotonic) = await under_fault(Telling, tmp_path, kind, parameters)
     assert fired
@@ -140,7 +144,7 @@ class Deaf(Idle):
 @needs_the_library
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_it_has_not_fired_at_a_program_that_never_asks(tmp_path: Path) -> None:
+async def test_a_clock_fault_does_not_fire_if_the_program_never_reads_the_clock(tmp_path: Path) -> None:
     assert await under_fault(Deaf, tmp_path, "clock-rate", {"rate": 2.0}) == (False, [])
 
 
@@ -155,7 +159,7 @@ class Allergic(Idle):
 @needs_the_library
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_start_that_fails_names_the_library(tmp_path: Path) -> None:
+async def test_a_failed_start_under_libfaketime_mentions_the_library(tmp_path: Path) -> None:
     target = build(ClusterSpec(system=Allergic, nodes=1, port_offset=int(PORT_OFFSET)), tmp_path, kinds=["wall-jump"])
     with pytest.raises(Refused, match="ran under libfaketime"):
         await target.system.start()

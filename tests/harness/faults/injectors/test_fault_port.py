@@ -33,7 +33,7 @@ def system(tmp_path, ports):
 
 
 @pytest.mark.asyncio
-async def test_each_seam_is_told_in_its_own_words(fakes, system):
+async def test_clock_disk_crash_point_and_link_faults_reach_the_nodes_fault_port(fakes, system):
     await system.ports.clock("n1", {"wall": {"jump_s": 60}})
     await system.set_disk("n1", {"volatile": True})
     await system.ports.points("n1", {"fsync": 3})
@@ -54,7 +54,7 @@ async def test_each_seam_is_told_in_its_own_words(fakes, system):
 
 
 @pytest.mark.asyncio
-async def test_what_may_end_a_node_is_noted_even_if_it_does_not_answer(fakes, system):
+async def test_a_fault_that_may_kill_a_node_is_recorded_even_if_the_request_fails(fakes, system):
     await system.ports.points("n1", {"fsync": 1})
     await system.ports.points("n1", {})
     await system.set_disk("n2", {"io_error": True})
@@ -65,7 +65,7 @@ async def test_what_may_end_a_node_is_noted_even_if_it_does_not_answer(fakes, sy
     assert [(each.node, each.by) for each in system._armed] == [("n1", "points"), ("n2", "disk"), ("n3", "full")]
 
 
-def test_what_can_go_wrong_is_said(fakes, ports):
+def test_missing_refusing_and_unreachable_fault_ports_give_clear_errors(fakes, ports):
     with pytest.raises(Refused, match=r"no node is running .of n9"):
         ports.state("n9")
     fakes["n2"].refusal = "no such point"
@@ -78,7 +78,7 @@ def test_what_can_go_wrong_is_said(fakes, ports):
     assert [warning.split()[1] for warning in ports.set_links(Broken())] == ["n2", "n3"]
 
 
-def test_a_cut_is_known_at_both_ends_and_taken_back(fakes, ports):
+def test_a_cut_is_set_at_both_ends_and_can_be_removed(fakes, ports):
     ports.set_links(Broken(CUT, SLOW))
     assert [fake.told["links"] for fake in fakes.values()] == [
         {"n2": {"send": {"cut": True}}},
@@ -92,7 +92,7 @@ def test_a_cut_is_known_at_both_ends_and_taken_back(fakes, ports):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_does_not_run_is_passed_over_and_told_again(fakes, system):
+async def test_a_node_that_is_down_is_skipped_and_gets_its_link_faults_later(fakes, system):
     links = Links(system.network)
     for fake in fakes.values():
         fake.refusal = "I am not up yet"
@@ -138,7 +138,7 @@ async def test_stopping_any_system_ends_the_thread_that_changes_links(tmp_path, 
     assert not thread.is_alive()
 
 
-def test_a_split_network_tells_the_nodes_their_shapes_unless_only_cuts_change(ports):
+def test_a_split_network_reapplies_link_shaping_unless_only_cuts_change(ports):
     told, to_clients = [], {("n1", CLIENTS): Shape(loss=0.5)}
     network = SplitNetwork(ports, told.append)
     for cuts, count in [(frozenset(), 1), (CUT, 1), (CUT, 2)]:

@@ -56,7 +56,7 @@ if relay.obstacle() is None:
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.root
-async def test_cuts_of_real_connections_or_the_substitute(
+async def test_kernel_cuts_break_real_connections_or_else_the_transport_hook_is_tested(
     capsys: pytest.CaptureFixture[str], fakes: dict[str, FakeFaultPort], ports: FaultPorts
 ) -> None:
     reason = network_kernel.obstacle()
@@ -71,7 +71,7 @@ async def test_cuts_of_real_connections_or_the_substitute(
     assert ports.passes([("n1", "n2"), ("n2", "n1")]) == {("n1", "n2"): False, ("n2", "n1"): True}
 
 
-def test_outside_of_a_namespace_nothing_is_touched() -> None:
+def test_kernel_network_faults_are_refused_outside_a_private_namespace() -> None:
     assert not network_kernel.is_inside()
     with pytest.raises(Refused, match="need a private network namespace"):
         KernelNetwork()
@@ -97,5 +97,5 @@ def test_a_program_on_the_users_path_is_found(tmp_path: Path, monkeypatch: pytes
         ),
     ],
 )
-def test_cut(pairs: list[network_kernel.Pair], expected: str) -> None:
+def test_cut_script_generates_the_expected_firewall_rules(pairs: list[network_kernel.Pair], expected: str) -> None:
     assert network_kernel.cut_script(pairs) == expected

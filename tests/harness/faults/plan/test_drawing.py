@@ -40,7 +40,9 @@ def drawn(
 @pytest.mark.parametrize(
     ("every_s", "lasting_s", "durations_s"), [(None, 7, {7}), (8, 7, {7}), (16, None, {8}), (16, 0.5, {0.5})]
 )
-def test_how_long_faults_last(every_s: float | None, lasting_s: float | None, durations_s: set[float]) -> None:
+def test_fault_durations_follow_the_interval_and_duration_options(
+    every_s: float | None, lasting_s: float | None, durations_s: set[float]
+) -> None:
     load = {"seed": 1, "duration_s": 60, "nodes": 3, "workload": "write", "clients": 1, "rate": 1}
     plan, _ = draw(kinds=["partition-halves"], every_s=every_s, lasting_s=lasting_s, **load)
     assert {fault.duration_s for fault in plan.faults[:-1]} == durations_s
@@ -66,7 +68,7 @@ def lost_at(faults: tuple[Fault, ...], cluster: ClusterShape, time_s: float) -> 
 @pytest.mark.slow
 @given(st.integers(0, 10**9), st.integers(1, 7), st.sampled_from([4.0, 20.0, 60.0]))
 @settings(max_examples=60, deadline=None, derandomize=True)
-def test_a_majority_can_exist_but_for_short_outages(seed: int, nodes: int, duration_s: float) -> None:
+def test_a_plan_takes_away_the_majority_only_for_short_outages(seed: int, nodes: int, duration_s: float) -> None:
     plan, _ = drawn(seed, nodes, duration_s)
     cluster = ClusterShape(nodes)
     for moment in [fault.start_s for fault in plan.faults]:  # what is lost changes upwards only when a fault begins
@@ -84,7 +86,7 @@ def test_a_majority_can_exist_but_for_short_outages(seed: int, nodes: int, durat
 @given(st.integers(0, 10**9), st.integers(1, 7), st.sampled_from([4.0, 20.0, 60.0]))
 @settings(max_examples=40, deadline=None, derandomize=True)
 @pytest.mark.slow
-def test_everything_is_healed_before_the_quiet_end(seed: int, nodes: int, duration_s: float) -> None:
+def test_all_faults_end_before_the_final_quiet_period(seed: int, nodes: int, duration_s: float) -> None:
     plan, operations = drawn(seed, nodes, duration_s)
     assert plan.quiet_s >= 1.5
     assert all(fault.end_s <= plan.duration_s - plan.quiet_s + 0.0015 for fault in plan.faults)
@@ -93,18 +95,18 @@ def test_everything_is_healed_before_the_quiet_end(seed: int, nodes: int, durati
     assert all(operation.time_s <= plan.duration_s for operation in operations)
 
 
-def test_the_same_seed_gives_the_same_bytes() -> None:
+def test_the_same_seed_gives_a_byte_identical_plan() -> None:
     (plan, operations), (again, operations_again) = drawn(7), drawn(7)
     assert to_json(plan) == to_json(again)
     assert to_lines(operations) == to_lines(operations_again)
     assert to_json(drawn(8)[0]) != to_json(plan)
 
 
-def test_seconds_may_be_written_either_way() -> None:
+def test_an_integer_and_a_float_duration_give_the_same_plan() -> None:
     assert to_json(drawn(7, duration_s=30)[0]) == to_json(drawn(7, duration_s=30.0)[0])
 
 
-def test_settings_that_are_given_take_the_place_of_drawn_ones() -> None:
+def test_given_settings_override_the_randomly_drawn_ones() -> None:
     arguments = {
         "seed": 3,
         "duration_s": 9.0,
@@ -121,7 +123,7 @@ def test_settings_that_are_given_take_the_place_of_drawn_ones() -> None:
     assert msgspec.structs.replace(told, settings=drawn.settings) == drawn
 
 
-def test_a_plan_is_read_back() -> None:
+def test_a_plan_and_its_operations_survive_serialisation() -> None:
     plan, operations = drawn(7)
     assert from_json(to_json(plan)) == plan
     assert from_lines(to_lines(operations), plan.operations) == operations
@@ -136,7 +138,7 @@ def with_texts_for_numbers(data: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("save", [by_windows, with_texts_for_numbers])
-def test_a_plan_is_what_it_was_however_it_was_saved(save: Callable[[bytes], bytes]) -> None:
+def test_a_plan_file_that_was_reformatted_loads_as_the_same_plan(save: Callable[[bytes], bytes]) -> None:
     plan, operations = drawn(7)
     plan = msgspec.structs.replace(plan, mix={})  # which is for people
     assert save(to_json(plan)) != to_json(plan)
@@ -146,12 +148,12 @@ def test_a_plan_is_what_it_was_however_it_was_saved(save: Callable[[bytes], byte
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"[1]", b'{"format":"dkv-plan"'])
-def test_what_is_no_plan_is_refused(content: bytes) -> None:
+def test_an_invalid_plan_file_is_refused(content: bytes) -> None:
     with pytest.raises(UsageError, match="not a valid plan"):
         from_json(content)
 
 
-def test_another_list_of_operations_is_refused() -> None:
+def test_operations_that_do_not_match_the_plans_digest_are_refused() -> None:
     plan, operations = drawn(7)
     with pytest.raises(UsageError, match="digest"):
         from_lines(to_lines(operations[:-1]), plan.operations)
@@ -159,13 +161,13 @@ def test_another_list_of_operations_is_refused() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_every_kind_comes_up_in_some_seed(nodes: int) -> None:
+def test_every_fault_kind_is_drawn_by_some_seed(nodes: int) -> None:
     allowed = possible(chosen(["all"]), ALL, nodes)
     seen = {fault.kind for seed in range(150) for fault in drawn(seed, nodes, 60.0)[0].faults}
     assert seen == set(allowed)
 
 
-def test_each_seed_is_another_kind_of_day() -> None:
+def test_different_seeds_mostly_draw_different_fault_mixes() -> None:
     mixes = {frozenset(drawn(seed)[0].mix["faults"]["epochs"][0]) for seed in range(20)}
     assert len(mixes) >= 15
     assert all(mixes), "each epoch keeps something"
@@ -174,7 +176,7 @@ def test_each_seed_is_another_kind_of_day() -> None:
 @given(st.integers(0, 10**9))
 @settings(max_examples=30, deadline=None, derandomize=True)
 @pytest.mark.slow
-def test_a_minute_may_have_every_family(seed: int) -> None:
+def test_the_fault_mix_of_a_one_minute_plan_includes_every_default_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}
     assert families == set(Family) - {Family.SHARDS, Family.CLIENTS, Family.RESETS, Family.SLOW}
@@ -183,27 +185,27 @@ def test_a_minute_may_have_every_family(seed: int) -> None:
 
 @pytest.mark.parametrize("family", [family for family in Family if family is not Family.SHARDS])
 @pytest.mark.slow
-def test_a_family_alone_makes_a_plan(family: Family) -> None:
+def test_a_plan_can_be_drawn_from_a_single_fault_family(family: Family) -> None:
     faults = [fault for seed in range(5) for fault in drawn(seed, words=family, duration_s=30.0)[0].faults]
     assert faults
     assert {KINDS[fault.kind].family for fault in faults} == {family}
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_damage_has_time_to_be_mended_before_the_next_and_before_members_change(seed: int) -> None:
+def test_a_plan_leaves_repair_time_between_damage_and_further_damage_or_member_changes(seed: int) -> None:
     faults = drawn(seed, duration_s=60.0, words="corruption,members")[0].faults
     pairs = [(a, b) for a, b in itertools.combinations(faults, 2) if KINDS[a.kind].excludes(KINDS[b.kind])]
     assert pairs
     assert not any(drawing.overlaps(a, b, drawing.MEND_S - 0.002) for a, b in pairs)
 
 
-def test_no_faults_are_a_plan_too() -> None:
+def test_a_plan_without_faults_still_has_its_operations() -> None:
     plan, operations = draw(seed=1, duration_s=5, nodes=3, kinds=(), workload="set", clients=2, rate=10)
     assert plan.faults == ()
     assert len(operations) == 50
 
 
-def test_a_fault_that_fits_only_later_waits() -> None:
+def test_a_fault_is_postponed_until_the_cluster_has_recovered_from_the_previous_one() -> None:
     cluster, mix = ClusterShape(3), drawing.Mix(0.5, 10.0, ({"kill": 1.0},))
     faults = drawing.schedule(random.Random(1), mix, cluster, 60.0)
     assert len(faults) >= 5
@@ -211,7 +213,7 @@ def test_a_fault_that_fits_only_later_waits() -> None:
         assert next_one.start_s >= one.end_s + drawing.RECOVER_S - 0.001
 
 
-def test_a_higher_rate_has_no_more_checkpoints() -> None:
+def test_checkpoint_entries_scale_with_high_rates_to_keep_the_checkpoint_count() -> None:
     def entries(rate: float) -> int:
         plan, _ = draw(seed=1, duration_s=20.0, nodes=5, kinds=(), workload="register", clients=10, rate=rate)
         return plan.settings["checkpoint_entries"]
@@ -229,7 +231,7 @@ def test_a_higher_rate_has_no_more_checkpoints() -> None:
         ("register", 60.0, "all", False),
     ],
 )
-def test_watchers_meet_a_cut_that_outlasts_their_bound(
+def test_a_plan_with_watchers_isolates_a_follower_for_longer_than_their_lag_limit(
     workload: str, duration_s: float, words: str, strands: bool
 ) -> None:
     kinds = possible(chosen([words]), ALL, 3)
@@ -238,7 +240,7 @@ def test_watchers_meet_a_cut_that_outlasts_their_bound(
     assert len(lost_at(plan.faults, ClusterShape(3), 10.0)) <= 1
 
 
-def test_rough_callers_change_nothing_else_of_a_plan_and_a_plan_without_them_has_none() -> None:
+def test_the_rough_callers_option_marks_every_fourth_client_and_changes_nothing_else() -> None:
     load = {"seed": 1, "duration_s": 20, "nodes": 3, "kinds": ["kill"], "workload": "write", "clients": 10, "rate": 5}
     without, rough = (from_json(to_json(draw(**load, rough_callers=each)[0])) for each in (False, True))
     assert [[*filter(plan.is_rough, range(10))] for plan in (without, rough)] == [[], [0, 4, 8]]
@@ -246,7 +248,7 @@ def test_rough_callers_change_nothing_else_of_a_plan_and_a_plan_without_them_has
 
 
 @pytest.mark.parametrize(("kinds", "starts_s"), [(["kill", "pause"], [1, 21, 41]), (["kill"], [])])
-def test_the_lock_workload_pauses_the_leader_for_longer_than_a_lock(kinds: list[str], starts_s: list[int]) -> None:
+def test_the_lock_workload_pauses_the_leader_for_longer_than_a_locks_ttl(kinds: list[str], starts_s: list[int]) -> None:
     plan, _ = draw(seed=1, duration_s=60, nodes=3, kinds=kinds, workload="lock", clients=1, rate=1)
     long = ("pause", ("leader",), drawing.OUTLASTING_S)
     assert [each.start_s for each in plan.faults if (each.kind, each.targets, each.duration_s) == long] == starts_s

@@ -20,7 +20,9 @@ def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", list(WORKLOADS))
 @pytest.mark.parametrize("clients", [1, 7, 25])
-def test_rate_keys_and_clients(workload: str, clients: int) -> None:
+def test_operations_have_the_requested_rate_and_bounded_operations_and_clients_per_key(
+    workload: str, clients: int
+) -> None:
     operations = drawn(workload, clients, 1000.0, 20.0)
     assert len(operations) == 20_000
     assert [operation.time_s for operation in operations] == sorted(operation.time_s for operation in operations)
@@ -34,20 +36,20 @@ def test_rate_keys_and_clients(workload: str, clients: int) -> None:
 
 
 @pytest.mark.parametrize("workload", ["register", "append", "set"])
-def test_values_are_unique(workload: str) -> None:
+def test_all_written_values_of_a_workload_are_unique(workload: str) -> None:
     values = [operation.value for operation in drawn(workload, 5, 500.0, 10.0) if operation.value is not None]
     assert len(values) == len(set(values)) > 1000
 
 
 @pytest.mark.slow
-def test_every_operation_of_a_workload_comes_up() -> None:
+def test_every_operation_type_of_a_workload_is_drawn() -> None:
     for name, workload in WORKLOADS.items():
         assert {operation.f for seed in range(5) for operation in drawn(name, 3, 100.0, 10.0, seed)} == set(
             workload.ranges.weights
         )
 
 
-def test_keys_in_the_order_of_first_use() -> None:
+def test_keys_of_lists_each_key_once_in_order_of_first_use() -> None:
     operations = drawn("register", 3, 100.0, 10.0)
     keys = workloads.keys_of(operations)
     assert keys[0] == operations[0].key
@@ -60,5 +62,5 @@ def test_an_unknown_workload_is_refused() -> None:
 
 
 @pytest.mark.parametrize(("rate", "clients"), [(1.0, 10), (300.0, 10), (1500.0, 50), (100_000.0, 200)])
-def test_a_higher_rate_takes_more_clients(rate: float, clients: int) -> None:
+def test_a_higher_rate_uses_more_clients(rate: float, clients: int) -> None:
     assert workloads.clients_for(rate) == clients

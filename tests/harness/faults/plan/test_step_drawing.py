@@ -38,7 +38,7 @@ def test_an_episode_adds_and_removes_one_node_at_most():
         assert sum(map(REMOVING.__contains__, activities)) <= 1
 
 
-def test_steps_use_only_the_allowed_kinds():
+def test_steps_use_only_the_allowed_fault_kinds():
     steps = steps_with("pause")
     assert {(step.activity, step.faults, step.restart) for step in steps} == {
         (None, (NodeFault.PAUSED,) * 2, Restart.NONE)
@@ -46,33 +46,33 @@ def test_steps_use_only_the_allowed_kinds():
 
 
 @pytest.mark.parametrize(("kind", "keeps_leader"), [("isolate-leader", False), ("isolate-follower", True)])
-def test_one_kind_of_isolation_is_aimed_at_its_role(kind, keeps_leader):
+def test_a_single_isolation_kind_targets_only_its_own_role(kind, keeps_leader):
     assert {(step.activity, step.keeps_leader) for step in steps_with(kind)} == {(None, keeps_leader)}
 
 
-def test_slow_fsync_alone_hangs_a_leaders_disk():
+def test_the_slow_fsync_kind_alone_draws_steps_that_hang_the_leaders_disk():
     assert (NodeFault.HUNG_DISK, False) in {(step.faults[0], step.keeps_leader) for step in steps_with("slow-fsync")}
 
 
-def test_a_killed_node_misses_changes_without_any_isolation():
+def test_without_isolation_faults_a_node_is_killed_to_make_it_miss_member_changes():
     steps = steps_with("members,kill,pause")
     changes = [(before, step) for before, step in pairwise(steps) if step.activity]
     assert {step.activity for _, step in changes} >= {Activity.REPLACEMENT, Activity.REMOVAL}
     assert {(before.faults, step.obstacle) for before, step in changes} == {((NodeFault.KILLED,), None)}
 
 
-def test_another_store_gets_only_complete_failures():
+def test_steps_for_another_store_use_only_isolation_cuts_kills_and_pauses():
     steps = steps_with("all", is_dkv=False)
     assert {step.faults[0].name for step in steps} == {"ISOLATED", "CUT", "KILLED", "PAUSED"}
     assert {step.activity for step in steps}.isdisjoint({Activity.TRANSFER, *ADDING, *REMOVING})
 
 
 @pytest.mark.parametrize("words", ["delay", "kill-leader"])
-def test_kinds_that_keep_no_node_out_allow_no_episodes(words):
+def test_fault_kinds_that_cannot_disable_a_node_are_unusable_for_episodes(words):
     assert usable(chosen([words]), is_dkv=True) == ()
 
 
-def test_steps_survive_the_plans_file_and_can_be_taken_out():
+def test_steps_survive_plan_serialisation_and_a_subset_can_be_selected():
     drawn, operations = draw(seed=1, duration_s=9, nodes=3, kinds=(), workload="register", clients=1, rate=5)
     episodes = draw_episodes(1, ALL, 9)
     loaded = plan.from_json(plan.to_json(plan.with_episodes(drawn, episodes)))

@@ -31,16 +31,16 @@ RELEASED_PLANS = {
 
 
 @pytest.mark.parametrize(("workload", "released"), RELEASED_PLANS.items())
-def test_a_seed_draws_its_released_plan(workload: str, released: str) -> None:
+def test_a_seed_still_draws_the_same_plan_as_in_the_released_version(workload: str, released: str) -> None:
     kinds = ("pause", "isolate-follower", "kill")
     plan, _ = draw(seed=7, duration_s=50, nodes=3, kinds=kinds, workload=workload, clients=4, rate=5)
     assert digest(to_json(plan)).startswith(released)
 
 
-def test_the_records_name_their_checks() -> None:
+def test_workload_definitions_use_the_names_of_their_checks() -> None:
     assert (COUNT.check, PIPELINE.check, WATCH.check) == (counts.NAME, pipelines.NAME, watches.NAME)
 
 
-def test_the_help_has_each_option_workload_and_fault() -> None:
+def test_the_chaos_help_lists_every_option_workload_and_fault() -> None:
     words = CliRunner().invoke(chaos, ["--help"]).output.replace(",", " ").split()
     assert {*WORKLOADS, *KINDS, *(option.opts[0] for option in chaos.params)} - set(words) == set()

@@ -44,7 +44,7 @@ def client(registers, **more):
     return made
 
 
-async def test_a_register_as_any_other():
+async def test_a_lock_protected_register_supports_read_write_cas_and_delete():
     one = client(FencedRegisters())
     assert await one.read("k") == Version(None, 0)
     first = await one.write("k", "a")
@@ -55,7 +55,7 @@ async def test_a_register_as_any_other():
 
 
 @pytest.mark.parametrize("holds", [True, False])
-async def test_two_holders_at_once_are_seen(holds):
+async def test_two_simultaneous_lock_holders_are_detected_as_a_violation(holds):
     registers, guard = FencedRegisters(), asyncio.Lock() if holds else None
     first = registers.put("k", "a")
     both = [client(registers, lock=guard).cas("k", first, value) for value in "bc"]
@@ -64,7 +64,7 @@ async def test_two_holders_at_once_are_seen(holds):
     assert registers.leases.check(()).validity == ("valid" if holds else "invalid")
 
 
-async def test_without_the_lock_nothing_is_changed():
+async def test_a_write_is_not_applied_if_the_lock_is_lost_or_refused():
     registers = FencedRegisters()
     for more in ({"lost": True}, {"refuses": True}):
         with pytest.raises(NotApplied):

@@ -50,12 +50,12 @@ def client(*values, **more):
         (("v", None, None), Version("v|nothing|nothing", 0)),
     ],
 )
-async def test_parts_that_differ_are_a_value_that_nobody_wrote(values, seen):
+async def test_a_register_whose_three_keys_differ_reads_as_a_value_that_was_never_written(values, seen):
     reader = client(*values)
     assert [await reader.read("k") for _ in range(2)] == [seen, seen]  # by a page and by a batch
 
 
-async def test_changes_are_transactions_on_all_three():
+async def test_write_cas_and_delete_are_transactions_on_all_three_keys_of_a_register():
     writer = client("v", "v", "v")
     assert await writer.write("k", "v") == Version("v", 9)
     assert await writer.cas("k", Version("u", 5), "v") == Version("v", 9)
@@ -66,7 +66,7 @@ async def test_changes_are_transactions_on_all_three():
     assert [each["cmd"] for each in delete.on_success] == ["delete"] * 3
 
 
-async def test_a_comparison_that_fails_is_an_observation():
+async def test_a_failed_comparison_makes_cas_raise_mismatch_and_delete_return_false():
     writer = client("v", "v", "v", succeeds=False)
     with pytest.raises(Mismatch):
         await writer.cas("k", Version(None, 0), "v")

@@ -27,7 +27,9 @@ def after(cause: DkvError) -> DkvError:
         (after(Timeout("?")), Unknown, "TIMEOUT"),
     ],
 )
-def test_dkv(error: DkvError, kind: type[Exception], code: str) -> None:
+def test_each_dkv_error_is_mapped_to_its_outcome_with_its_code_and_node(
+    error: DkvError, kind: type[Exception], code: str
+) -> None:
     outcome = as_outcome(error, "n2")
     assert type(outcome) is kind
     assert (outcome.code, outcome.node) == (code, "n2")
@@ -55,11 +57,11 @@ def test_dkv(error: DkvError, kind: type[Exception], code: str) -> None:
         ("", False),
     ],
 )
-def test_etcd(text: str, definite: bool) -> None:
+def test_each_etcd_error_is_classified_as_definite_or_indefinite(text: str, definite: bool) -> None:
     assert gateway.is_definite({"error": text, "code": 14, "message": text}) == definite
 
 
-def test_etcds_documents() -> None:
+def test_etcd_requests_are_encoded_as_json_with_base64_keys_and_values() -> None:
     assert gateway.range_of("a") == {"key": "YQ=="}
     assert gateway.put_request("a", "é") == {"key": "YQ==", "value": "w6k="}
     assert gateway.put_if("a", 7, "b") == {
@@ -76,5 +78,5 @@ def test_etcds_documents() -> None:
         ({"kvs": [{"key": "YQ==", "mod_revision": "7"}]}, Version("", 7)),
     ],
 )
-def test_etcds_versions(reply: dict[str, object], expected: Version) -> None:
+def test_the_version_of_a_key_is_extracted_from_an_etcd_reply(reply: dict[str, object], expected: Version) -> None:
     assert gateway.version_of(reply) == expected

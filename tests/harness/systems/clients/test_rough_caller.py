@@ -29,12 +29,12 @@ def whole_bodies(script):
     return bodies[:-1]
 
 
-def test_a_script_is_whole_exactly_if_a_parser_gets_the_request_at_its_place():
+def test_a_script_is_marked_whole_exactly_if_an_http_parser_gets_the_whole_request():
     for script in scripts():
         assert whole_bodies(script)[script.place : script.place + 1] == [WRITE.body] * script.is_whole
 
 
-def test_the_same_seeds_draw_the_same_scripts_and_every_kind():
+def test_the_same_seeds_generate_the_same_scripts_and_cover_every_kind_of_script():
     drawn = scripts()
     assert drawn == scripts()
     kinds = {(each.ending, each.is_whole, each.stalls) for each in drawn if each.ending is not Ending.WAIT}
@@ -62,7 +62,7 @@ REDIRECT, REFUSAL, MISMATCH = (
         (False, [SILENCE], Unknown),
     ],
 )
-async def test_a_write_in_doubt_is_repeated_only_under_its_id_and_a_refusal_does_not_end_the_doubt(
+async def test_an_uncertain_write_is_retried_only_with_its_id_and_stays_uncertain_if_refused(
     has_id, answers, error, monkeypatch
 ):
     monkeypatch.setattr(rough_caller, "WITHOUT_ID_SHARE", 0 if has_id else 1)

@@ -29,13 +29,15 @@ from tests.harness.virtual_time import run
     ],
 )
 @pytest.mark.slow
-def test_what_the_workloads_find(workload: str, bug: str, told: str, tmp_path: Path) -> None:
+def test_watch_and_lock_workloads_detect_each_injected_bug_and_pass_without_one(
+    workload: str, bug: str, told: str, tmp_path: Path
+) -> None:
     verdict = judged(tmp_path, workload, [bug])
     assert told in verdict.sentence
     assert verdict.validity == ("invalid" if bug else "valid")
 
 
-def test_a_holder_whose_lease_may_have_ended_changes_nothing() -> None:
+def test_a_lock_holder_whose_lease_may_have_expired_does_not_write() -> None:
     nodes, registers = [Node(1, "nowhere", 0)], FencedRegisters()
     client = LockedRegisters(registers, AdaptedClient(Memory(["answers late"]), nodes, nodes, 60.0))
     with pytest.raises(NotApplied, match="LOCK_LOST"):
@@ -53,7 +55,7 @@ def test_a_watch_that_etcd_ends_raises(reply: dict[str, object]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_etcd_has_watches_and_locks(tmp_path: Path) -> None:
+async def test_the_etcd_adapter_supports_watches_and_locks_on_a_real_node(tmp_path: Path) -> None:
     async with one_node("etcd", tmp_path) as system:
         one, other, watching = [await system.adapter.connect(system.layout[0], ()) for _ in range(3)]
         with closing(one), closing(other), closing(watching):

@@ -56,7 +56,7 @@ def agreed(samples: Samples) -> str:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_from_start_to_stop(tmp_path: Path) -> None:
+async def test_a_real_three_node_system_starts_stops_and_refuses_a_used_directory(tmp_path: Path) -> None:
     system = DkvSystem(RunDir(tmp_path / "cluster"), ClusterSpec(nodes=3, port_offset=PORT_OFFSET))
     try:
         await system.start()
@@ -143,7 +143,7 @@ async def _members(system: DkvSystem) -> None:
 
 
 @pytest.mark.asyncio
-async def test_two_nodes_that_are_added_at_once_get_a_place_each(
+async def test_two_nodes_that_are_added_at_once_get_different_network_addresses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both had one network, and the run ended in a KeyError instead of a verdict."""

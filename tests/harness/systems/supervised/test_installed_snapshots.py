@@ -16,7 +16,9 @@ from dkv.raft import state
 
 
 @pytest.mark.plain
-def test_the_line_that_a_node_logs_is_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_installed_snapshots_are_counted_from_the_log_lines_of_the_nodes(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with caplog.at_level(logging.INFO, state.log.name):
         state.State.install(MagicMock(), MagicMock())
     run_dir = RunDir(tmp_path)

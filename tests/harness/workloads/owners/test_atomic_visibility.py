@@ -39,7 +39,7 @@ async def performed(*, lags):
     return session.shared
 
 
-async def test_batches_that_take_effect_at_once_pass():
+async def test_atomically_visible_batches_cause_no_violation():
     shared = await performed(lags=False)
     assert shared.tally.counts[Promise.ATOMIC_VISIBILITY] > 0
     shared.report.assert_not_called()

@@ -24,7 +24,9 @@ from dkv_harness.workloads.owners.wire import request
     ],
     ids=["whole", "no body", "last", "cut off", "accepted watch"],
 )
-async def test_a_reply_and_its_connection(monkeypatch, reply: bytes, status: int, is_kept: bool) -> None:
+async def test_the_caller_parses_a_reply_and_keeps_or_aborts_its_connection_accordingly(
+    monkeypatch, reply: bytes, status: int, is_kept: bool
+) -> None:
     reader = Mock(read=AsyncMock(side_effect=[b"HTTP/1.1 ", reply, TimeoutError]))
     writer = Mock(is_closing=lambda: False)
     monkeypatch.setattr(asyncio, "open_connection", AsyncMock(return_value=(reader, writer)))

@@ -34,23 +34,25 @@ async def write(node: Mock, *, has_ids: bool = True) -> Timeline:
     return timeline
 
 
-async def test_a_refusal_is_believed() -> None:
+async def test_a_refused_write_is_treated_as_not_applied() -> None:
     assert (await write(Mock(side_effect=[NOT_SENT, DONE]))).row("key") is None
 
 
-async def test_after_doubt_only_an_answer_under_the_same_id_settles_a_write() -> None:
+async def test_an_uncertain_write_is_retried_with_the_same_id_until_it_is_answered() -> None:
     node = Mock(side_effect=[NO_REPLY, NOT_SENT, DONE])
     assert (await write(node)).row("key").revision == 5
     assert len({call.args[0].headers["Idempotency-Key"] for call in node.call_args_list}) == 1
 
 
 @pytest.mark.parametrize(("responses", "has_ids"), [([NO_REPLY], False), ([FORGOTTEN], True), ([NO_REPLY] * 99, True)])
-async def test_an_owner_gives_up_where_doubt_cannot_end(responses: list[Response], has_ids: bool) -> None:
+async def test_an_owner_gives_up_if_the_outcome_of_a_write_cannot_be_determined(
+    responses: list[Response], has_ids: bool
+) -> None:
     with pytest.raises(Unsettled):
         await write(Mock(side_effect=[*responses, DONE]), has_ids=has_ids)
 
 
-async def test_a_script_ends_at_an_unknown_outcome() -> None:
+async def test_a_script_is_inconclusive_after_a_write_with_an_unknown_outcome() -> None:
     with pytest.raises(Inconclusive):
         await Script(session_with(Mock(side_effect=[NO_REPLY, DONE])), Mock()).set("key", "1")
 
@@ -59,14 +61,16 @@ async def test_a_script_ends_at_an_unknown_outcome() -> None:
     ("until_s", "clocks_right_until_s", "end"),
     [(9, math.inf, Broken), (0, math.inf, Inconclusive), (9, 0, Inconclusive)],
 )
-async def test_a_script_judges_only_while_its_times_hold(until_s, clocks_right_until_s, end) -> None:
+async def test_a_script_reports_a_violation_only_while_its_timing_assumptions_hold(
+    until_s, clocks_right_until_s, end
+) -> None:
     script = Script(session_with(Mock(), clocks_right_until_s), Mock())
     script.rely_on_time(until_s)
     with pytest.raises(end):
         script.expect(Promise.LOCK_HOLDER, "the holder", "bob", "ann")
 
 
-async def test_waiting_for_the_change_of_a_token_keeps_the_time_on_which_a_script_relies(monkeypatch) -> None:
+async def test_waiting_for_a_token_change_keeps_the_timing_assumption_of_a_script(monkeypatch) -> None:
     monkeypatch.setattr(tokens, "SHARDED_CHANGE_S", 0)
     session = session_with(Mock())
     session.shared = replace(session.shared, is_sharded=True)
@@ -77,7 +81,7 @@ async def test_waiting_for_the_change_of_a_token_keeps_the_time_on_which_a_scrip
         script.expect_that(Promise.TOKEN_REVOCATION, False, "it got the lock, which may have expired before")
 
 
-async def test_a_report_has_the_last_operations_and_earlier_ones_on_its_key_but_no_token() -> None:
+async def test_a_report_lists_recent_operations_and_earlier_ones_on_the_key_without_secrets() -> None:
     session = session_with(lambda _: DONE)
     for number in range(30):
         await session.send(request("GET", f"/v1/kv/own/{number}", headers={"Authorization": "secret"}))

@@ -19,19 +19,19 @@ from tests.harness.workloads.owners.sessions import session_with
 WRITE = Note(0, 1, f'n1 POST / {"x" * 400} "own/k" {"x" * 400}', "y" * 400, "id")
 
 
-def test_operations_on_the_key_are_not_cut():
+def test_only_operations_on_the_violated_key_are_shown_without_truncation():
     assert "x … x" not in shown([WRITE], (), "own/k", "own/")[0]
     assert "x … x" in shown([WRITE], (), "own/other", "own/")[0]
 
 
-def test_retries_name_their_first_attempt_and_do_not_displace_it():
+def test_a_report_keeps_the_first_attempt_of_a_write_and_links_its_retries_to_it():
     retries = [WRITE._replace(sent_s=time_s, ended_s=time_s + 1) for time_s in range(1, 40)]
     first, *_, last = shown([WRITE, *retries], (), "own/k", "own/")
     assert first.startswith("  0.000 to 1.000 s  n1")
     assert last.startswith("  39.000 to 40.000 s  (same id as at 0.000 s) n1")
 
 
-def test_different_answers_under_one_id_name_the_command_that_differs():
+def test_differing_answers_to_a_retried_batch_are_reported_with_the_affected_command():
     batch = Batch([Command("get", "a"), Command("get", "b")])
     answers = [Answer([Result(False), Result(True, revision)]) for revision in (5, 6)]
     with pytest.raises(Broken, match=r"broken: Command\(cmd='get', key='b'\) got Result\(found=True, revision=5\), "):
@@ -39,7 +39,7 @@ def test_different_answers_under_one_id_name_the_command_that_differs():
 
 
 @pytest.mark.asyncio
-async def test_a_scan_that_waited_for_a_write_is_shown_with_all_pages_at_its_own_time():
+async def test_a_scan_that_is_judged_later_is_reported_with_all_its_pages():
     pages = [{"items": [], "next": "more"}, {"items": [{"key": "own/k", "val": "v", "revision": 7}], "next": None}]
     session = session_with(Mock(side_effect=[Response(200, body) for body in [*pages, *[{}] * 20]]))
     timeline = Timeline(session.shared.tally)

@@ -96,7 +96,7 @@ async def requests_of_owners_and_scripts() -> list[Request]:
 
 
 @pytest.mark.asyncio
-async def test_each_route_and_parameter_is_used_or_has_a_reason() -> None:
+async def test_each_api_route_and_parameter_is_used_by_chaos_runs_or_listed_with_a_reason() -> None:
     documented = set()
     for route, operation in OPERATIONS.items():
         documented |= uses_of(route, [*operation.parameters, *operation.headers])

@@ -97,7 +97,7 @@ def test_a_new_leader_does_not_count_a_stalled_voter():
     world.run(plot)
 
 
-def test_a_removal_right_after_an_election_waits_for_a_distant_voter():
+def test_a_removal_right_after_an_election_waits_for_a_high_latency_voter():
     world = world_of(3)
 
     async def plot():
@@ -109,7 +109,7 @@ def test_a_removal_right_after_an_election_waits_for_a_distant_voter():
     world.run(plot)
 
 
-def test_a_voter_does_not_exit_for_the_list_of_a_lagging_follower():
+def test_a_voter_does_not_exit_because_a_lagging_followers_member_list_omits_it():
     world = world_of(5, on_cut_link="stay")
 
     async def plot():
@@ -144,7 +144,7 @@ def test_a_node_stays_if_its_leader_restarts_in_the_middle_of_its_removal():
 
 
 @pytest.mark.parametrize("fate", ["dies", "stalls", "is removed"])
-def test_a_joiner_does_not_wait_for_another(fate):
+def test_a_joining_node_is_not_blocked_by_another_joiner_that_stalls_or_is_removed(fate):
     world = world_of(1)
 
     async def plot():
@@ -165,7 +165,7 @@ def test_a_joiner_does_not_wait_for_another(fate):
     world.run(plot)
 
 
-def test_a_group_does_not_wait_for_a_dead_joiner():
+def test_a_dead_joiner_does_not_block_a_group_from_adding_another_replica():
     world = world_of(3, 2, replicas=5)
 
     async def plot():
@@ -178,7 +178,7 @@ def test_a_group_does_not_wait_for_a_dead_joiner():
     world.run(plot)
 
 
-def test_a_distant_joiner_gets_its_vote_while_writes_go_on():
+def test_a_high_latency_joiner_becomes_a_voter_during_continuous_writes():
     world = world_of(1, checkpoint_entries=10_000)
 
     async def plot():
@@ -196,7 +196,7 @@ def test_a_distant_joiner_gets_its_vote_while_writes_go_on():
 
 @pytest.mark.parametrize("groups", [1, 3])
 @pytest.mark.parametrize("leavers", [(N4, N6, N5), (N5, N6, N4)])
-def test_concurrent_leaves_take_one_election(groups, leavers):
+def test_concurrent_leaves_cause_only_one_election(groups, leavers):
     world = world_of(6, groups)
 
     async def plot():
@@ -258,7 +258,7 @@ def test_a_transfer_that_another_node_wins_is_redirected_to_the_winner():
 
 
 @pytest.mark.parametrize("group", [HOME, 2])
-def test_a_transfer_of_a_group_that_another_node_wins_goes_on_until_the_target_leads(group):
+def test_a_group_leadership_transfer_is_retried_if_another_node_wins_the_election(group):
     world = world_of(3, 2)
 
     async def plot():
@@ -287,7 +287,7 @@ def test_a_transfer_to_a_leaving_node_is_refused():
 
 
 @both_layouts
-def test_with_a_cluster_size_hosts_are_replaced_one_after_another(groups):
+def test_with_cluster_size_set_lost_hosts_can_be_replaced_one_after_another(groups):
     world = world_of(3, groups, cluster_size=3)
 
     async def plot():

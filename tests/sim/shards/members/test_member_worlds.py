@@ -15,7 +15,7 @@ EXERCISED = ("joins", "exits", "hosts lost for good", "faults at a message", "hu
 EXERCISED += ("rolling replacements",)
 
 
-def test_a_majority_serves_in_every_world():
+def test_a_majority_keeps_serving_in_every_random_membership_simulation():
     total = Counter()
     for seed in SEEDS:
         try:
@@ -31,6 +31,6 @@ def test_a_majority_serves_in_every_world():
     [(MISSED_JOIN, 30, "has no leader|serves no read"), (UNSAFE_REMOVAL, 44, "a change costs the majority")],
     ids=["missed join", "unsafe removal"],
 )
-def test_the_worlds_find_a_reverted_fix(mutant, first_seed, symptom):
+def test_the_membership_simulation_detects_each_reverted_fix(mutant, first_seed, symptom):
     """The search begins at a seed that is known to fail. If the worlds change, it only takes longer."""
     assert re.search(symptom, first_failure(mutant, range(first_seed, first_seed + 300)))

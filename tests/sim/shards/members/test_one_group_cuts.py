@@ -23,7 +23,7 @@ pytestmark = pytest.mark.plain
         (5, links_between(N1, [N2]) + links_between(N3, [N4])),
     ],
 )
-def test_every_node_serves_again(nodes, links):
+def test_every_node_serves_again_after_a_link_is_cut_in_an_unsharded_cluster(nodes, links):
     world = world_of(nodes)
 
     async def plot():
@@ -41,7 +41,7 @@ def test_every_node_serves_again(nodes, links):
 
 
 @pytest.mark.parametrize("fault", ["dead", "isolated"])
-def test_a_lost_follower_causes_no_handover(fault):
+def test_a_dead_or_isolated_follower_causes_no_leadership_transfer(fault):
     world = world_of(3)
 
     async def plot():
@@ -58,7 +58,7 @@ def test_a_lost_follower_causes_no_handover(fault):
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_the_setting_keeps_the_leader(groups):
+def test_on_cut_link_stay_keeps_the_leader_despite_a_cut_link(groups):
     world = world_of(3, groups, on_cut_link="stay")
 
     async def plot():
@@ -70,7 +70,7 @@ def test_the_setting_keeps_the_leader(groups):
     world.run(plot)
 
 
-def test_nodes_whose_link_was_cut_lately_are_not_chosen():
+def test_nodes_whose_link_was_recently_cut_are_not_chosen_as_the_next_leader():
     world = world_of(5)
 
     async def plot():

@@ -92,7 +92,7 @@ def test_a_demoted_node_votes_again_while_gossip_is_split(changes_leader):
 
 
 @pytest.mark.parametrize("command", ["leave", "remove"])
-def test_a_node_that_goes_while_gossip_is_split_gets_no_vote_from_the_next_leader(command):
+def test_a_node_removed_while_gossip_is_split_is_not_made_a_voter_by_the_next_leader(command):
     world = world_of(4, cluster_size=3)
 
     async def plot():
@@ -148,7 +148,7 @@ def test_a_sharded_cluster_demotes_no_node():
 
 @pytest.mark.parametrize("fault", ["pause", "disk"])
 @pytest.mark.parametrize("groups", [1, 3])
-def test_a_new_node_goes_on_waiting_while_the_leader_stalls(groups, fault):
+def test_a_replacement_node_stays_unready_while_the_leader_stalls(groups, fault):
     world = world_of(3, groups, cluster_size=3)
 
     async def plot():
@@ -163,7 +163,7 @@ def test_a_new_node_goes_on_waiting_while_the_leader_stalls(groups, fault):
     world.run(plot)
 
 
-def test_only_the_new_node_waits_and_only_once():
+def test_only_the_replacement_node_delays_its_readiness_and_only_once():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -187,7 +187,7 @@ def test_only_the_new_node_waits_and_only_once():
 
 
 @pytest.mark.parametrize(("nodes", "cluster_size", "dead"), [(1, 3, None), (3, None, N3), (3, 5, N3)])
-def test_a_new_node_does_not_wait_if_no_voter_will_be_removed(nodes, cluster_size, dead):
+def test_a_new_node_is_ready_without_delay_if_no_voter_will_be_removed(nodes, cluster_size, dead):
     world = world_of(nodes, cluster_size=cluster_size)
 
     async def plot():
@@ -198,7 +198,7 @@ def test_a_new_node_does_not_wait_if_no_voter_will_be_removed(nodes, cluster_siz
     world.run(plot)
 
 
-def test_a_new_node_stops_waiting_if_nothing_makes_progress():
+def test_a_replacement_node_eventually_becomes_ready_if_the_removal_makes_no_progress():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -212,7 +212,7 @@ def test_a_new_node_stops_waiting_if_nothing_makes_progress():
     world.run(plot)
 
 
-def test_a_change_of_leader_does_not_delay_the_removal():
+def test_a_change_of_leader_does_not_delay_the_removal_of_a_surplus_member():
     world = world_of(3, cluster_size=3)
 
     async def plot():
@@ -228,7 +228,7 @@ def test_a_change_of_leader_does_not_delay_the_removal():
     world.run(plot)
 
 
-def test_a_new_leader_does_not_add_up_two_short_absences():
+def test_a_new_leader_does_not_remove_a_member_for_the_sum_of_two_short_absences():
     world = world_of(4, cluster_size=3)
 
     async def plot():

@@ -78,7 +78,7 @@ def test_a_throttled_leader_is_replaced_after_an_overload_of_all_links():
 
 
 @pytest.mark.parametrize("are_all_slow", [False, True])
-def test_a_leader_whose_writes_are_only_slow_resigns_if_another_leaders_link_is_faster(are_all_slow):
+def test_a_leader_with_slow_writes_resigns_only_if_another_leaders_link_is_faster(are_all_slow):
     world = slow_world(groups=3)
 
     async def plot():
@@ -92,7 +92,7 @@ def test_a_leader_whose_writes_are_only_slow_resigns_if_another_leaders_link_is_
     world.run(plot)
 
 
-def test_distant_leaders_do_not_resign_because_another_leader_is_busier():
+def test_high_latency_leaders_do_not_resign_just_because_another_leader_is_busier():
     world = slow_world(groups=3)
 
     async def plot():
@@ -109,7 +109,7 @@ def test_distant_leaders_do_not_resign_because_another_leader_is_busier():
 
 
 @pytest.mark.parametrize("reason", ["the setting", "a follower is down"])
-def test_a_throttled_leader_stays(reason):
+def test_a_throttled_leader_stays_if_so_configured_or_if_a_follower_is_down(reason):
     world = slow_world(on_slow_leader="stay" if reason == "the setting" else "transfer")
 
     async def plot():
@@ -142,7 +142,7 @@ def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_resignation(
     world.run(plot)
 
 
-def test_only_an_operators_transfer_waits_for_the_queue():
+def test_only_an_operators_leadership_transfer_waits_for_queued_writes():
     world = slow_world()
 
     async def plot():
@@ -158,7 +158,7 @@ def test_only_an_operators_transfer_waits_for_the_queue():
     world.run(plot)
 
 
-def test_a_transfer_to_a_dead_node_does_not_wait_for_the_queue():
+def test_a_leadership_transfer_to_a_dead_node_fails_without_waiting_for_queued_writes():
     world = slow_world()
 
     async def plot():
@@ -190,7 +190,7 @@ def test_a_leader_with_a_slow_disk_hands_over_although_the_others_had_a_cut_link
     world.run(plot)
 
 
-def test_a_distant_leader_does_not_hand_over_to_the_nodes_of_a_flapping_link():
+def test_a_high_latency_leader_delays_a_transfer_to_the_nodes_of_a_flapping_link():
     world = slow_world()
     flapping_links = links_between(N1, [N2])
 

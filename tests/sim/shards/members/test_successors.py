@@ -174,7 +174,9 @@ TABLE = [
         for condition, result in zip(CONDITIONS, results, strict=True)
     ],
 )
-def test_who_takes_the_leadership_over(trigger, layout, favourite, condition, expected):
+def test_each_transfer_trigger_picks_the_expected_successor_for_each_follower_problem(
+    trigger, layout, favourite, condition, expected
+):
     groups, group = LAYOUTS[layout]
     world = world_of(5, groups, new_world=SlowLinksWorld, replicas=4 if trigger is replica_moves else 5)
 
@@ -212,7 +214,7 @@ def make_poor(world, node, condition):
 
 @pytest.mark.parametrize("groups", [1, 2])
 @pytest.mark.parametrize("condition", ["low disk", "stopping", "too old to report", "too distant to answer"])
-def test_a_stopping_leader_transfers_although_all_followers_are_poor(groups, condition):
+def test_a_stopping_leader_transfers_leadership_even_if_all_followers_are_impaired(groups, condition):
     world = world_of(3, groups)
 
     async def plot():
@@ -227,7 +229,7 @@ def test_a_stopping_leader_transfers_although_all_followers_are_poor(groups, con
 
 
 @pytest.mark.parametrize("condition", ["low disk", "too old to report", "too distant to answer"])
-def test_a_leaving_leader_transfers_although_all_followers_are_poor(condition):
+def test_a_leaving_leader_transfers_leadership_even_if_all_followers_are_impaired(condition):
     world = world_of(3)
 
     async def plot():
@@ -242,7 +244,7 @@ def test_a_leaving_leader_transfers_although_all_followers_are_poor(condition):
 
 
 @pytest.mark.parametrize(("condition", "stays"), [("low disk", True), ("too distant to answer", False)])
-def test_a_leader_that_is_short_of_disk_waits_for_a_follower_that_is_ready(condition, stays):
+def test_a_leader_low_on_disk_space_transfers_leadership_only_to_a_ready_follower(condition, stays):
     world = world_of(3)
 
     async def plot():

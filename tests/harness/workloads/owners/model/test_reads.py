@@ -49,19 +49,21 @@ def stale_at(time_s: float) -> Window:
         (stale_at(3), {"a": Item(10, "2")}, Promise.STALE_READS),
     ],
 )
-def test_a_read_beside_two_batches(window: Window, items: dict, promise: Promise | None) -> None:
+def test_a_read_near_two_batches_must_match_a_state_possible_in_its_time_window(
+    window: Window, items: dict, promise: Promise | None
+) -> None:
     assert broken_by(judge_items, after(FIRST, SECOND), window, items) is promise
 
 
 @pytest.mark.parametrize(("is_atomic", "promise"), [(True, Promise.READS), (False, None)])
-def test_an_open_write_that_was_seen_stays_unless_its_groups_apply_it_apart(is_atomic: bool, promise) -> None:
+def test_a_pending_batch_once_seen_must_be_fully_visible_only_if_it_is_atomic(is_atomic: bool, promise) -> None:
     timeline = after(FIRST, Batch(SECOND.commands, is_atomic), is_sharded=True)
     judge_items(timeline, at(2.1), {"a": NEW})
     assert broken_by(judge_items, timeline, at(2.2), {"b": OLD}) is promise
 
 
 @pytest.mark.parametrize(("applied", "promise"), [([SECOND], None), ([], Promise.READS)], ids=["answered", "refused"])
-def test_a_read_of_an_open_write_is_judged_when_that_is_settled(applied: list, promise) -> None:
+def test_a_read_of_a_pending_write_is_judged_once_the_outcome_of_the_write_is_known(applied: list, promise) -> None:
     timeline = after(FIRST)
     timeline.open()
     timeline.when_settled(lambda: judge_items(timeline, at(2.2), {"a": NEW}))
@@ -80,7 +82,9 @@ def test_a_read_of_an_open_write_is_judged_when_that_is_settled(applied: list, p
         (2, Item(10, ttl_s=math.inf), 0, Promise.TTL),
     ],
 )
-def test_one_read_of_a_key_that_lives_for_ten_seconds(time_s, item, clocks_right_until_s, promise) -> None:
+def test_a_read_of_a_key_with_a_ten_second_ttl_is_judged_by_the_time_of_the_read(
+    time_s, item, clocks_right_until_s, promise
+) -> None:
     timeline = after(put("a", ttl_s=10), clocks_right_until_s=clocks_right_until_s)
     assert broken_by(judge_items, timeline, at(time_s), {"a": item}) is promise
 
@@ -95,7 +99,9 @@ def test_one_read_of_a_key_that_lives_for_ten_seconds(time_s, item, clocks_right
         pytest.param([0.3, 0.3, 0.3, 2] * 50, math.inf, None, id="ever new leaders"),
     ],
 )
-def test_an_expiry_is_missed_only_after_proven_time_with_a_leader(gaps_s, clocks_right_until_s, promise) -> None:
+def test_a_late_expiry_is_reported_only_after_enough_proven_time_with_a_leader(
+    gaps_s, clocks_right_until_s, promise
+) -> None:
     timeline = after(put("a", ttl_s=1), clocks_right_until_s=clocks_right_until_s)
 
     def keep_reading() -> None:
@@ -105,7 +111,7 @@ def test_an_expiry_is_missed_only_after_proven_time_with_a_leader(gaps_s, clocks
     assert broken_by(keep_reading) is promise
 
 
-def test_only_a_wait_that_is_open_during_a_batch_sees_between_its_commands() -> None:
+def test_only_a_waiting_read_that_overlaps_a_batch_may_see_its_intermediate_state() -> None:
     timeline = after()
     batch = Batch([put("a"), Command("delete", "a")])
     judge_write(timeline, batch, Answer([Result(False, 10, "1"), Result(True, 10)]), 1, 2)
@@ -141,7 +147,9 @@ def test_an_expired_key_comes_back_only_in_stale_reads() -> None:
         ("a b/1 c", {"delimiter": "/", "folders": ["b/"]}, Promise.COUNTS),
     ],
 )
-def test_a_scan(keys: str, options: dict, promise: Promise | None) -> None:
+def test_a_scan_result_is_judged_against_the_keys_that_should_exist(
+    keys: str, options: dict, promise: Promise | None
+) -> None:
     timeline = after(Batch([put("a"), put("b/1"), put("c"), put("due/1", ttl_s=1)]))
     listing = Listing("", [(key, OLD) for key in keys.split()], **options)
     assert broken_by(judge_listing, timeline, at(3), listing) is promise
@@ -150,17 +158,17 @@ def test_a_scan(keys: str, options: dict, promise: Promise | None) -> None:
 @pytest.mark.parametrize(
     ("window", "counts"), [(at(1.2), [0, 2]), (at(1.2, is_one_state=False), [0, 1, 2]), (at(2), [2])]
 )
-def test_a_count_beside_a_batch(window: Window, counts: list[int]) -> None:
+def test_a_count_near_a_batch_must_match_a_state_possible_in_its_time_window(window: Window, counts: list[int]) -> None:
     assert [count for count in range(4) if not broken_by(judge_count, after(FIRST), window, "", count)] == counts
 
 
-def test_pages_of_two_earlier_states_do_not_prove_the_open_write_that_they_look_like() -> None:
+def test_scan_pages_from_two_earlier_states_do_not_prove_that_a_pending_write_applied() -> None:
     timeline = after(FIRST, Command("delete", "a"))
     pages = Window(Promise.READS, 0.9, 2.1, 2.1, is_one_state=False)
     judge_items(timeline, pages, {"a": None, "b": OLD})
     assert broken_by(judge_items, timeline, at(2.2), {"a": OLD}) is None
 
 
-def test_key_missing_from_a_scan_is_not_called_expired() -> None:
+def test_a_key_missing_from_a_scan_is_reported_as_a_lost_write_instead_of_an_expiry() -> None:
     with pytest.raises(Broken, match=r"acknowledged writes.* a scan at 2.010 s shows 'a' as missing"):
         judge_listing(after(put("a", ttl_s=10)), at(2), Listing("", [], is_complete=True))

@@ -52,11 +52,11 @@ def hear(mirror: Mirror, names: str) -> None:
         ("a b b-expires", Promise.NOT_EARLY),
     ],
 )
-def test_a_stream(names: str, promise: Promise | None) -> None:
+def test_a_watch_stream_is_judged_against_the_changes_that_were_written(names: str, promise: Promise | None) -> None:
     assert broken_by(hear, mirror_of_all_events(), names) is promise
 
 
-def test_a_sharded_stream_has_an_order_for_each_key_and_is_whole_only_with_all_keys() -> None:
+def test_a_sharded_watch_is_ordered_per_key_and_complete_only_with_all_keys() -> None:
     mirror = mirror_of_all_events(is_sharded=True)
     hear(mirror, "a prefix a-again")
     assert mirror.lacks(9) == str(EVENTS["b"])
@@ -64,7 +64,7 @@ def test_a_sharded_stream_has_an_order_for_each_key_and_is_whole_only_with_all_k
     assert mirror.lacks(9) == ""
 
 
-def test_the_watch_of_a_key_is_owed_the_deletion_of_its_prefix_and_no_longer_key() -> None:
+def test_a_key_watch_must_get_the_deletion_of_its_prefix_but_no_event_of_a_longer_key() -> None:
     timeline = after(put("ab"))
     mirror = Mirror(timeline, "ab", is_key=True)
     judge_write(extend(timeline, put("abc")), DeletePrefix("a"), Answer(deleted=2), 5, 6)
@@ -74,7 +74,7 @@ def test_the_watch_of_a_key_is_owed_the_deletion_of_its_prefix_and_no_longer_key
 
 
 @pytest.mark.parametrize(("revision", "promise"), [(25, Promise.WATCHES), (15, Promise.NOT_EARLY)])
-def test_expiry_after_a_skipped_set_blames_the_watch(revision: int, promise: Promise) -> None:
+def test_an_expiry_event_after_a_skipped_set_event_is_a_violation_of_the_watch(revision: int, promise: Promise) -> None:
     timeline = after(put("a"))
     mirror = Mirror(timeline, "")
     extend(timeline, put("a", "2", ttl_s=1))

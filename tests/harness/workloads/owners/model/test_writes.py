@@ -41,7 +41,9 @@ OUT_OF_RANGE = Result(True, 10, error="OUT_OF_RANGE")
         (Command("incr", "code"), Result(True, 10, error="NOT_AN_INTEGER"), Result(True, 20, "8"), Promise.COUNTERS),
     ],
 )
-def test_a_command(command: Command, right: Result, wrong: Result, promise: Promise) -> None:
+def test_the_model_accepts_the_right_answer_to_a_command_and_rejects_a_wrong_one(
+    command: Command, right: Result, wrong: Result, promise: Promise
+) -> None:
     assert broken_by(judge_write, after(STATE), command, Answer([right]), 5, 6) is None
     assert broken_by(judge_write, after(STATE), command, Answer([wrong]), 5, 6) is promise
 
@@ -59,7 +61,7 @@ def test_a_command(command: Command, right: Result, wrong: Result, promise: Prom
         (Command("incr", "new", ttl_s=2), 2),
     ],
 )
-def test_the_time_to_live_after_a_command(command: Command, ttl_s: float | None) -> None:
+def test_the_model_tracks_the_time_to_live_that_each_command_leaves(command: Command, ttl_s: float | None) -> None:
     lifetime = after(STATE, command).row(command.key).lifetime
     assert (lifetime and lifetime.ttl_s) == ttl_s
 
@@ -76,7 +78,9 @@ def test_the_time_to_live_after_a_command(command: Command, ttl_s: float | None)
         ("val", "!=", "", True, True),
     ],
 )
-def test_a_comparison(target, op: str, operand, with_row: bool, without: bool) -> None:
+def test_a_comparison_is_evaluated_for_an_existing_and_for_a_missing_key(
+    target, op: str, operand, with_row: bool, without: bool
+) -> None:
     comparison = Comparison("key", target, op, operand)
     assert (holds(comparison, Row("9", 20, 10)), holds(comparison, None)) == (with_row, without)
 
@@ -92,7 +96,7 @@ def test_a_transaction_fails_at_its_first_false_comparison(keys: str, possible_f
         assert broken is (None if failed in possible_failures else Promise.TRANSACTIONS)
 
 
-def test_a_prefix_deletion_may_count_a_key_that_is_due() -> None:
+def test_a_prefix_deletion_may_or_may_not_count_a_key_that_is_due_to_expire() -> None:
     accepted = [
         n for n in range(9) if not broken_by(judge_write, after(STATE), DeletePrefix(""), Answer(deleted=n), 5, 6)
     ]
@@ -100,7 +104,7 @@ def test_a_prefix_deletion_may_count_a_key_that_is_due() -> None:
 
 
 @pytest.mark.parametrize(("key", "promise"), [("new", None), ("five", Promise.REVISIONS)])
-def test_sharded_revisions_grow_only_for_each_key(key: str, promise: Promise | None) -> None:
+def test_in_a_sharded_cluster_revisions_must_increase_only_per_key(key: str, promise: Promise | None) -> None:
     timeline = after(STATE, Command("delete", "five"), is_sharded=True)
     assert broken_by(judge_write, timeline, put(key), Answer([Result(False, 15, "1")]), 5, 6) is promise
 
@@ -109,5 +113,5 @@ def test_sharded_revisions_grow_only_for_each_key(key: str, promise: Promise | N
     ("again", "promise"),
     [(Result(True, 10, "5"), None), (Result(True, 10, is_lost=True), None), (Result(True, 20, "5"), Promise.IDS)],
 )
-def test_a_repetition_gets_the_first_answer(again: Result, promise: Promise | None) -> None:
+def test_a_retried_write_must_get_the_same_answer_as_the_first_attempt(again: Result, promise: Promise | None) -> None:
     assert broken_by(judge_repetition, Tally(), STATE, Answer([Result(True, 10, "5")]), Answer([again])) is promise
