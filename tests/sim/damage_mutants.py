@@ -113,12 +113,14 @@ def _in_directory(test: Callable[..., object], *arguments: object) -> Finder:
     return Finder("test", lambda: _failures([(test.__name__, trial)]))
 
 
-DIGESTS = _table(test_digests.test_only_a_majority_that_agrees_contradicts)
-READMISSION = _table(test_readmission.test_it_takes_a_leader_and_a_majority_in_each_of_its_groups)
+DIGESTS = _table(test_digests.test_a_nodes_digest_is_contradicted_only_by_a_majority_that_agrees_on_another)
+READMISSION = _table(
+    test_readmission.test_a_damaged_node_rejoins_only_with_a_leader_and_a_majority_in_each_of_its_groups
+)
 CRASHES = _seeded("crashes", lambda seed: Lives(seed, damages=False).run())
 INTRUSIONS = _seeded("crashes", lambda seed: Lives(seed, damages=True).run())
-ENDS = _table(test_journal_end.test_the_end_is_whole_only_if_that_is_proven)
-COVERS = _table(test_lost_entries.test_a_checkpoint_must_cover_them_and_lie_in_the_log)
+ENDS = _table(test_journal_end.test_the_journals_end_counts_as_intact_only_if_its_two_copies_prove_it)
+COVERS = _table(test_lost_entries.test_lost_entries_are_tolerated_only_if_a_checkpoint_matching_the_log_covers_them)
 WORLDS = _seeded("worlds", lambda seed: World(seed, "damage").run())
 
 
@@ -191,7 +193,8 @@ RULES = (
     Rule("the last record gets its second copy before the next is written", CRASHES, FALSE_ALARM,
          (put(Journal, "complete_last", lambda self: None),)),
     Rule("an unreadable block costs one copy",
-         _in_directory(test_journal_end.test_an_unreadable_block_costs_one_copy, 0), "Damaged",
+         _in_directory(test_journal_end.test_an_unreadable_journal_block_is_repaired_from_the_second_copy, 0),
+         "Damaged",
          (edit(log_files, "read_blocks", ("block or bytes(sizes[at])", "bytes(sizes[at])")),)),
     Rule("an entry of a damaged segment has a checksum", _sweep("segment", "flipped"), LOST,
          (edit(segments, "decode_partly", ("xxh3_64_intdigest(command) != place.checksum", "False")),)),
@@ -200,7 +203,8 @@ RULES = (
     Rule("a checkpoint that covers lost entries has to lie in the log", COVERS, "AssertionError",
          (edit(recovery, "without_lost", ("terms[:1] == [last.term]", "True")),)),
     Rule("the files of a closed replica stop no start",
-         _in_directory(test_lost_entries.test_damage_to_a_closed_replica_counts_when_it_is_opened, "checkpoint"),
+         _in_directory(test_lost_entries.test_damage_to_a_closed_replica_is_reported_only_when_it_is_reopened,
+                       "checkpoint"),
          "Damaged", (edit(damage, "check_replicas", (" and group not in storage.closed_replicas", "")),)),
     Rule("a commit looks whose journal it writes to", INTRUSIONS, CHANGED,
          (put(Journal, "is_unchanged", lambda self: True),)),
@@ -213,13 +217,16 @@ RULES = (
     Rule("a checkpoint of another cluster is not deleted", WORLDS, CHANGED,
          (put(FileCheckpoints, "_is_foreign", lambda self, index: False),)),
     Rule("a node stops when its directory is swapped",
-         _in_directory(test_own_files.test_a_swapped_directory_is_not_changed, "renamed", "checkpoint"), "NOT RAISE",
+         _in_directory(test_own_files.test_a_write_after_the_data_directory_was_swapped_fails_and_changes_nothing_there,
+                       "renamed", "checkpoint"), "NOT RAISE",
          (put(DirectoryLock, "check", lambda self: None),)),
     Rule("files are reached through the directory that was locked",
-         _in_directory(test_own_files.test_a_swap_right_behind_the_check_changes_nothing_either), "AssertionError",
+         _in_directory(test_own_files.test_a_directory_swapped_in_just_after_the_check_is_not_modified),
+         "AssertionError",
          (put(DirectoryLock, "guard", lambda self, files: GuardedFiles(files, self, self.directory)),)),
     Rule("the directory itself is locked",
-         _in_directory(test_own_files.test_a_deleted_lock_lets_no_second_process_in), "NOT RAISE",
+         _in_directory(test_own_files.test_deleting_the_lock_file_does_not_let_a_second_process_open_the_directory),
+         "NOT RAISE",
          (put(directory_lock, "_lock_directory", lambda fd: None),)),
     Rule("a damaged node does not go on under its identity", WORLDS, OVERWRITTEN,
          (put(Damages, "found", _go_on_with_an_empty_log),)),
@@ -230,7 +237,8 @@ RULES = (
     Rule("only a majority's digest contradicts a node", DIGESTS, "AssertionError",
          (edit(test_digests, "compare", ("2 * count > len(voters)", "2 * count >= len(voters)")),)),
     Rule("only a replica that has moved away may stay damaged",
-         _table(test_readmission.test_a_replica_that_has_moved_away_costs_no_identity), "AssertionError",
+         _table(test_readmission.test_a_node_keeps_its_identity_if_only_a_replica_that_moved_away_is_damaged),
+         "AssertionError",
          (edit(test_readmission, "judge", (" and former.name not in group.hosts", "")),)),
     Rule("readmission needs a majority", READMISSION, "AssertionError",
          (edit(readmission, "_has_majority", ("> len(voters)", ">= len(voters)")),)),

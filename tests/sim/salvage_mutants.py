@@ -19,9 +19,9 @@ from tests.sim.sweep import _without_flushes
 from tests.zoo.mutant import edit, put
 
 WRONG = "AssertionError"
-CHOICES = _table(tables.test_the_newest_checkpoint_and_the_unbroken_log_behind_it)
-GAPS = _table(tables.test_an_entry_outlasts_a_gap_only_if_no_leader_can_have_replaced_it)
-MAJORITIES = _table(tables.test_only_a_majority_of_whole_logs_makes_up_for_a_lost_end)
+CHOICES = _table(tables.test_salvage_chooses_the_newest_checkpoint_and_the_gapless_log_after_it)
+GAPS = _table(tables.test_an_entry_before_a_gap_is_salvaged_only_if_no_leader_can_have_replaced_it)
+MAJORITIES = _table(tables.test_only_a_majority_of_intact_logs_compensates_for_a_log_with_a_lost_end)
 TRIALS = _seeded("trials", lambda seed: Trial(seed).run())
 
 
@@ -34,11 +34,15 @@ def _directed(test: Callable[..., None], *arguments: object) -> Finder:
 
 
 HOLE = _directed(
-    directed.test_the_state_ends_before_a_hole_and_revisions_go_on_above_all, 5, 15, 10, "entries 11 to 30 of group 1"
+    directed.test_a_partial_restore_stops_before_a_log_gap_and_starts_revisions_above_the_log,
+    5,
+    15,
+    10,
+    "entries 11 to 30 of group 1",
 )
 FOREIGN = _directed(directed.test_files_of_another_cluster_are_never_used)
-SET_ASIDE = _directed(directed.test_a_folder_that_was_set_aside_is_read_and_its_state_comes_last)
-WAL = _directed(directed.test_commits_that_sqlite_drops_are_noticed_unless_a_crash_explains_it, -20, True)
+SET_ASIDE = _directed(directed.test_a_set_aside_folder_is_read_but_a_healthy_directorys_state_is_preferred)
+WAL = _directed(directed.test_commits_lost_from_the_sqlite_wal_are_reported_unless_a_crash_explains_them, -20, True)
 
 # fmt: off
 RULES = (
@@ -69,16 +73,18 @@ RULES = (
     Rule("a checkpoint of another cluster is not used", TRIALS, "FOREIGN",
          (edit(stopped_node, "_read", ("header.cluster != identity.cluster", "False")),)),
     Rule("a log that members.json and a checkpoint contradict is not used",
-         _directed(directed.test_a_log_that_has_replaced_the_nodes_own_is_refused, 3, "log.db*", directed.OTHER), WRONG,
+         _directed(directed.test_restore_refuses_a_directory_whose_log_was_replaced_by_another_clusters,
+                   3, "log.db*", directed.OTHER), WRONG,
          (put(stopped_node, "_require_own_log", lambda *arguments: None),)),
     Rule("a log that the marker contradicts is not used",
-         _directed(directed.test_a_log_that_has_replaced_the_nodes_own_is_refused, 6, "[js]*", "several logs"), WRONG,
+         _directed(directed.test_restore_refuses_a_directory_whose_log_was_replaced_by_another_clusters,
+                   6, "[js]*", "several logs"), WRONG,
          (edit(stored_log._LogFiles, "_owner", ("owner.identity in members", "True")),)),
     Rule("records from before a recovery are not used",
-         _directed(directed.test_records_from_before_a_recovery_are_never_used), WRONG,
+         _directed(directed.test_log_records_from_before_a_recovery_are_never_used), WRONG,
          (edit(stored_log._LogFiles, "read", ("record.generation >= first", "True")),)),
     Rule("a log that is older than its checkpoint has lost its end",
-         _directed(directed.test_a_log_that_is_older_than_its_checkpoint_has_lost_its_end), WRONG,
+         _directed(directed.test_a_log_that_ends_before_its_only_checkpoint_is_reported_as_missing_entries), WRONG,
          (put(stopped_node, "_is_older_copy", lambda *arguments: False),)),
     Rule("commits that SQLite drops are noticed", WAL, WRONG,
          (edit(database_wal, "merge", ("not any(ends_commit[:-1])", "True")),)),
@@ -91,7 +97,7 @@ RULES = (
     Rule("revisions go on above every index that was seen", HOLE, WRONG,
          (put(Survivors, "_seen_beyond", lambda self, group: 0),)),
     Rule("with an unproven end the age counts from the oldest file",
-         _directed(directed.test_an_unproven_end_counts_the_age_from_the_oldest_file), WRONG,
+         _directed(directed.test_if_the_log_end_is_unknown_the_revision_gap_uses_the_age_of_the_oldest_file), WRONG,
          (edit(stopped_node, "_read", ("written_s if is_proven else _oldest_s(source)", "written_s")),)),
 )
 # fmt: on

@@ -39,7 +39,7 @@ class TimedStage(Stage):
         self.enter(me)
 
 
-def test_a_key_of_a_restarted_leader_lives_its_time_under_the_next_leader():
+def test_a_key_written_by_a_restarted_leader_keeps_its_full_ttl_under_the_next_leader():
     stage = TimedStage()
     stage.set(A, "long ago")
     stage.idle(15)
@@ -77,7 +77,7 @@ def test_rolling_restarts_without_writes_do_not_keep_a_key_alive():
 @pytest.mark.plain
 def test_a_key_expires_early_if_a_new_leader_ignores_the_time_of_its_newest_entry():
     with applied("a new leader takes the time of its newest entry"), pytest.raises(AssertionError, match="early"):
-        test_a_key_of_a_restarted_leader_lives_its_time_under_the_next_leader()
+        test_a_key_written_by_a_restarted_leader_keeps_its_full_ttl_under_the_next_leader()
 
 
 @pytest.mark.plain

@@ -223,8 +223,13 @@ async def restore_frees_locks(node):
 @pytest.mark.parametrize("company", ["none", "alone", "others", "all"])
 @pytest.mark.parametrize("name", PROMISES)
 async def test_each_guarantee_is_broken_by_its_own_mutant_and_by_no_other(
-    name, company, inside, start_edge, tmp_path, monkeypatch
-):  # noqa: F811
+    name,
+    company,
+    inside,  # noqa: F811
+    start_edge,  # noqa: F811
+    tmp_path,
+    monkeypatch,
+):
     others = [other for other in PROMISES if other != name]
     carried = {"none": [], "alone": [name], "others": others, "all": [*others, name]}[company]
     path = tmp_path / effects.EFFECTS

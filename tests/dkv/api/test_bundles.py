@@ -61,7 +61,7 @@ async def observed(start_edge, *, is_linked):
     return seen
 
 
-async def test_replies_and_metrics_equal_those_of_http(start_edge):
+async def test_bundled_writes_give_the_same_replies_and_metrics_as_http_forwarding(start_edge):
     assert await observed(start_edge, is_linked=True) == await observed(start_edge, is_linked=False)
 
 
@@ -76,7 +76,7 @@ async def in_one_pass(follower, timeouts):
     return [answer.body.get("val") for answer in await asked]
 
 
-async def test_writes_of_one_pass_share_a_bundle_and_get_their_own_replies(start_edge):
+async def test_writes_in_one_event_loop_pass_share_a_bundle_and_get_their_own_replies(start_edge):
     async with linked_edges(start_edge) as (_, follower, link):
         assert await in_one_pass(follower, ["30"] * 5) == ["0", "1", "2", "3", "4"]
         assert link.sizes == [5]
@@ -99,7 +99,7 @@ async def test_a_write_with_a_short_timeout_is_not_bundled(start_edge):
         assert link.sizes == []
 
 
-async def test_different_timeouts_do_not_share_a_bundle(start_edge):
+async def test_writes_with_different_timeouts_go_into_separate_bundles(start_edge):
     async with linked_edges(start_edge) as (_, follower, link):
         await in_one_pass(follower, ["30", "50", "30"])
         assert sorted(link.sizes) == [1, 2]
@@ -119,7 +119,7 @@ async def test_a_write_whose_slot_has_moved_is_sent_by_http(start_edge):
         assert (await follower.ask("POST", "/", INCR)).status == 200
 
 
-async def test_the_leader_checks_the_token_by_its_own_state(start_edge):
+async def test_the_leader_checks_the_token_of_a_bundled_write_against_its_own_state(start_edge):
     async with linked_edges(start_edge, policy=policy()) as (leader, follower, _):
         token = await shop(leader)
         assert (await follower.ask("PUT", "/v1/kv/w/k", "v", **token)).status == 200
@@ -138,7 +138,7 @@ async def test_the_leader_logs_request_id_and_client_of_a_refused_bundled_write(
     assert (line.request_id, line.client, line.forwarded_for) == ("mine", "n1.test", "192.0.2.7")
 
 
-async def test_each_write_is_admitted_and_a_refused_one_is_not_sent_again(start_edge):
+async def test_admission_limits_apply_to_each_bundled_write_and_refusals_are_not_resent(start_edge):
     async with linked_edges(start_edge, limits=Limits(in_flight_max=1, pipelined_max=2)) as (leader, follower, _):
         assert (await in_one_pass(follower, ["30"] * 5)).count(None) == 2
         assert bundled(leader) == 5
@@ -198,7 +198,7 @@ async def test_a_congested_link_is_bypassed_until_it_answers_again(start_edge, h
         assert bundled(leader) > 2
 
 
-async def test_a_refusal_after_an_overdue_answer_is_unknown(start_edge):
+async def test_a_refused_retry_of_an_unanswered_bundled_write_has_an_unknown_outcome(start_edge):
     clock = standing_clock()
     async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
         asking = await with_held_answer(leader, follower, link)
@@ -245,7 +245,7 @@ SKIPS_TOKEN = "exchange.grant = __import__('dkv').protocol.auth.ROOT"
 PLANTED = {
     "token ignored": (
         edit(BundledRoutes, "_begin", ("self._guard.identify(exchange)", SKIPS_TOKEN)),
-        test_the_leader_checks_the_token_by_its_own_state,
+        test_the_leader_checks_the_token_of_a_bundled_write_against_its_own_state,
     ),
     "applied twice": (
         edit(Forwarder, "headers_of", ("exchange.attempt.stamp is not None", "False")),
@@ -257,23 +257,23 @@ PLANTED = {
     ),
     "doubt forgotten": (
         edit(Failover, "serve", ("repeats.is_in_doubt = True", "pass")),
-        test_a_refusal_after_an_overdue_answer_is_unknown,
+        test_a_refused_retry_of_an_unanswered_bundled_write_has_an_unknown_outcome,
     ),
     "answers swapped": (
         edit(bundles._Pending, "complete", ("callers, answers", "callers, answers[::-1]")),
-        test_writes_of_one_pass_share_a_bundle_and_get_their_own_replies,
+        test_writes_in_one_event_loop_pass_share_a_bundle_and_get_their_own_replies,
     ),
     "deadline shared": (
         edit(bundles.Bundles, "add", ("int(deadline / DEADLINE_STEP_S)", "0")),
-        test_different_timeouts_do_not_share_a_bundle,
+        test_writes_with_different_timeouts_go_into_separate_bundles,
     ),
     "limit ignored": (
         edit(BundledRoutes, "_begin", ("admission.enter()", "admission.in_flight += 1")),
-        test_each_write_is_admitted_and_a_refused_one_is_not_sent_again,
+        test_admission_limits_apply_to_each_bundled_write_and_refusals_are_not_resent,
     ),
     "not counted": (
         edit(BundledRoutes, "_reply", ("self._handling.finish(exchange, response)", "pass")),
-        test_replies_and_metrics_equal_those_of_http,
+        test_bundled_writes_give_the_same_replies_and_metrics_as_http_forwarding,
     ),
 }
 

@@ -136,7 +136,9 @@ def test_log_damage_covered_by_the_checkpoint_is_restored_without_the_partial_fl
         (FORMAT_MAX, 30, 29, "entry 30 of group 1 is missing."),
     ],
 )
-def test_the_state_ends_before_a_hole_and_revisions_go_on_above_all(file_format, index, last, lacking, tmp_path):
+def test_a_partial_restore_stops_before_a_log_gap_and_starts_revisions_above_the_log(
+    file_format, index, last, lacking, tmp_path
+):
     directory = make(tmp_path / "n1", file_format)
     empty_wal(directory)
     spoil(directory, index)
@@ -156,7 +158,7 @@ def test_the_journal_reveals_missing_entries_even_if_every_manifest_is_damaged(t
     assert restored(directory, lacking="entries 11 to 30 of group 1 are missing.")["last"] == CHECKPOINT
 
 
-def test_an_unproven_end_counts_the_age_from_the_oldest_file(tmp_path):
+def test_if_the_log_end_is_unknown_the_revision_gap_uses_the_age_of_the_oldest_file(tmp_path):
     directory = make(tmp_path / "n1")
     change(directory / "journal", lambda data: bytes(len(data)))
     os.utime(directory / f"checkpoint-1-{CHECKPOINT}", (time.time() - 86_400,) * 2)
@@ -172,7 +174,7 @@ def test_the_index_in_a_damaged_checkpoints_file_name_raises_the_restored_revisi
 
 
 @pytest.mark.parametrize(("frame", "is_noticed"), [(0, True), (-20, True), (-1, False)])
-def test_commits_that_sqlite_drops_are_noticed_unless_a_crash_explains_it(frame, is_noticed, tmp_path):
+def test_commits_lost_from_the_sqlite_wal_are_reported_unless_a_crash_explains_them(frame, is_noticed, tmp_path):
     wal = make(tmp_path / "n1", FORMAT_MAX) / "log.db-wal"
     change(wal, with_bit_flipped, wal.stat().st_size + frame * FRAME_BYTES + 100 if frame else 17, 0)
     if frame:
@@ -215,7 +217,7 @@ def test_files_of_another_cluster_are_never_used(tmp_path):
     ("file_format", "names", "said"),
     [(segments.FORMAT, "[js]*", "several logs"), (segments.FORMAT, "[jls]*", OTHER), (FORMAT_MAX, "log.db*", OTHER)],
 )
-def test_a_log_that_has_replaced_the_nodes_own_is_refused(file_format, names, said, tmp_path):
+def test_restore_refuses_a_directory_whose_log_was_replaced_by_another_clusters(file_format, names, said, tmp_path):
     directory = make(tmp_path / "n1", file_format)
     for path in make(tmp_path / "other", file_format, OTHER, ("n1.0000000f",)).glob(names):
         shutil.copy(path, directory)
@@ -233,7 +235,7 @@ def test_recovery_discards_the_files_of_a_closed_replica(tmp_path):
     assert not list(directory.glob("closed-*"))
 
 
-def test_records_from_before_a_recovery_are_never_used(tmp_path):
+def test_log_records_from_before_a_recovery_are_never_used(tmp_path):
     directory = make(tmp_path / "n1", 5)
     with closing(Storage(directory)) as storage:
         storage.found_group(2, VOTERS)
@@ -261,7 +263,7 @@ def test_a_lost_log_end_is_reported_unless_a_majority_of_the_logs_are_complete(t
     assert restored(first, second, third)["last"] == LAST
 
 
-def test_a_log_that_is_older_than_its_checkpoint_has_lost_its_end(tmp_path):
+def test_a_log_that_ends_before_its_only_checkpoint_is_reported_as_missing_entries(tmp_path):
     directory = make(tmp_path / "n1")
     with survivors_in([directory], lambda *told: None) as found:
         header = CheckpointHeader(CLUSTER, 1, Entry(NO_OP, 39, 1), Entry(NO_OP, 40, 1), VOTERS)
@@ -272,7 +274,7 @@ def test_a_log_that_is_older_than_its_checkpoint_has_lost_its_end(tmp_path):
     restored(directory, lacking="from 41 on may be missing")
 
 
-def test_a_folder_that_was_set_aside_is_read_and_its_state_comes_last(tmp_path):
+def test_a_set_aside_folder_is_read_but_a_healthy_directorys_state_is_preferred(tmp_path):
     directory, healthy = make(tmp_path / "n1"), make(tmp_path / "n2")
     damage.record(directory, Damaged("its state is not the majority's"), OS_FILES)
     plan = set_aside.SetAside(node="n1", cluster=CLUSTER, elder="", keys=None, at="", identity=VOTERS[0], damage="x")

@@ -143,7 +143,7 @@ def after(name, refused, is_sharded):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", REFUSALS)
-def test_a_refusal_delays_no_call_outside_its_reach(name):
+def test_a_refusal_delays_no_call_outside_its_scope(name):
     for refused, is_sharded in product(CALLS, (False, True) if name in RULES or name in REACHES else (False,)):
         world = after(name, refused, is_sharded)
         delayed = [other for other in outside(name, refused, is_sharded) if world.is_delayed(other)]
@@ -171,7 +171,7 @@ def test_a_refusal_makes_exactly_the_calls_in_its_scope_avoid_the_node(name, ref
 def test_the_scope_test_detects_a_refusal_rule_that_is_too_wide(monkeypatch):
     monkeypatch.setitem(RULES, "BUSY", Rule(Reach.NODE, Reaction.ELSEWHERE))
     with pytest.raises(AssertionError, match="after a refused"):
-        test_a_refusal_delays_no_call_outside_its_reach("BUSY")
+        test_a_refusal_delays_no_call_outside_its_scope("BUSY")
 
 
 def test_every_retryable_error_has_a_rule_and_every_call_kind_is_tested():

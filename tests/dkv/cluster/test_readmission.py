@@ -46,7 +46,7 @@ def group(replicas, adding="", removing="", keys=0):
         (nodes("2", cluster=recovering("n2", CLUSTER, 0).cluster), [], Step.WAIT, "--join and an empty --data-dir"),
     ],
 )
-def test_it_takes_a_leader_and_a_majority_in_each_of_its_groups(told, groups, step, says):
+def test_a_damaged_node_rejoins_only_with_a_leader_and_a_majority_in_each_of_its_groups(told, groups, step, says):
     assert concerns(ME, told)
     found = judge(ME, told, groups, Others())
     assert (found.step, found.identity) == (step, ME.identity if step is Step.JOIN else "")
@@ -63,7 +63,7 @@ def test_it_takes_a_leader_and_a_majority_in_each_of_its_groups(told, groups, st
         (None, group("234"), Step.JOIN),
     ],
 )
-def test_a_replica_that_has_moved_away_costs_no_identity(damaged_group, told, step):
+def test_a_node_keeps_its_identity_if_only_a_replica_that_moved_away_is_damaged(damaged_group, told, step):
     assert judge(ME._replace(damaged_group=damaged_group), nodes(), [told], Others()).step is step
 
 

@@ -27,7 +27,9 @@ MINE = {256: "x", 300: "y"}
         ({"b": {256: "z"}, "learner": {256: "z"}}, "abc", "", "b", None),
     ],
 )
-def test_only_a_majority_that_agrees_contradicts(others, voters, agreeing, dissenting, contradicted_at):
+def test_a_nodes_digest_is_contradicted_only_by_a_majority_that_agrees_on_another(
+    others, voters, agreeing, dissenting, contradicted_at
+):
     assert compare(MINE, others, list(voters)) == (set(agreeing), set(dissenting), contradicted_at)
 
 

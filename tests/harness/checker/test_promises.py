@@ -52,7 +52,7 @@ def history(seed, kind):
 @pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(150)])
 @pytest.mark.parametrize("kind", KINDS)
-def test_verdicts_agree_with_the_definitions(kind, seeds):
+def test_the_verdict_for_each_consistency_level_agrees_with_its_definition(kind, seeds):
     outcomes = Counter()
     for seed in seeds:
         checker, judgement = judge(history(seed, kind), Meaning(promise="linearizable"), STEPS)

@@ -17,7 +17,7 @@ def main() -> None:
         test_machines.test_verdicts_agree_with_a_brute_force(case, seeds)
         print(f"{case}: {len(seeds)} histories agree", flush=True)
     for kind in test_promises.KINDS:
-        test_promises.test_verdicts_agree_with_the_definitions(kind, seeds)
+        test_promises.test_the_verdict_for_each_consistency_level_agrees_with_its_definition(kind, seeds)
         print(f"promises, {kind}: {len(seeds)} histories agree", flush=True)
 
 

@@ -471,7 +471,9 @@ def lead_all_groups(admin, groups, replicas):
     [(1, 3, None), (2, 2, ROOT_TOKEN)],
     ids=["one group", "two groups of which a follower lacks one, tokens"],
 )
-async def test_every_command_gives_the_same_answer_on_every_path(start, tmp_path, groups, replicas, root):
+async def test_every_command_gives_the_same_answer_through_every_client_and_route(
+    start, tmp_path, groups, replicas, root
+):
     (tmp_path / "token").write_text(ROOT_TOKEN)
     flags = ("--groups", "1", *(("--token-file", str(tmp_path / "token")) if root else ()))
     first = start("n1", *flags)

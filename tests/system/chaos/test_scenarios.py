@@ -37,7 +37,7 @@ def test_clients_do_not_notice_an_upgrade_from_the_released_version(tmp_path: Pa
     assert "a follower" in second
 
 
-def test_a_cluster_with_tokens_gets_its_journals_and_its_groups_under_load(tmp_path: Path) -> None:
+def test_a_cluster_with_tokens_is_upgraded_from_0_5_and_sharded_without_client_errors(tmp_path: Path) -> None:
     older = archive("0.5.0.dev0", tmp_path)
     checks = valid(tmp_path / "run", "upgrade", "--from", str(older), "--groups", "3", "--tokens")
     assert [checks["feature level"][when]["feature_level"] for when in ("before", "after")] == [2, LATEST]

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from dkv.client.kernel import marks, foreign_nodes
+from dkv.client.kernel import foreign_nodes, marks
 from dkv.client.requests.protocol import REPLY_BYTES_MAX
 from dkv_harness.cluster.applications.framing import CONTENT_LENGTH, UNTIL_CLOSED, NotHttp, Splitter
 

@@ -57,7 +57,7 @@ def half(picture):
         ("0.2t..", "012f..", True),
     ],
 )
-def test_the_end_is_whole_only_if_that_is_proven(first, second, is_whole):
+def test_the_journals_end_counts_as_intact_only_if_its_two_copies_prove_it(first, second, is_whole):
     data = half(first) + half(second)
     unreadable = [number * BLOCK_BYTES for number, letter in enumerate(first + second) if letter == "?"]
     doubt = journal.doubt_about_end(data, unreadable, SALT, journal.scan(data, SALT), GENERATION, JOURNALED)
@@ -65,7 +65,7 @@ def test_the_end_is_whole_only_if_that_is_proven(first, second, is_whole):
 
 
 @pytest.mark.parametrize("block", range(16))
-def test_an_unreadable_block_costs_one_copy(tmp_path, block):
+def test_an_unreadable_journal_block_is_repaired_from_the_second_copy(tmp_path, block):
     files = new_directory(b"n1", SALT, 16 * BLOCK_BYTES)
     storage = storage_on(files)
     storage.found_group(1, ["n1.00000001"])

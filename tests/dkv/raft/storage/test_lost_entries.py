@@ -43,7 +43,9 @@ def header(group, index, term=1):
         ("1?111", 14, (15, 1), None),
     ],
 )
-def test_a_checkpoint_must_cover_them_and_lie_in_the_log(terms, commit_index, checkpoint, first_index):
+def test_lost_entries_are_tolerated_only_if_a_checkpoint_matching_the_log_covers_them(
+    terms, commit_index, checkpoint, first_index
+):
     """The log begins at index 10, and ``?`` is a lost entry."""
     entries = [entry(index, LOST_TERM if term == "?" else int(term)) for index, term in enumerate(terms, 10)]
     kept = recovery.without_lost(LoggedState(entries, 2, None, commit_index, ()), [header(1, *checkpoint)])
@@ -117,7 +119,7 @@ def test_a_flipped_bit_in_an_entry_covered_by_a_checkpoint_loses_no_data(tmp_pat
 
 
 @pytest.mark.parametrize("what", ["checkpoint", "entry"])
-def test_damage_to_a_closed_replica_counts_when_it_is_opened(tmp_path, what):
+def test_damage_to_a_closed_replica_is_reported_only_when_it_is_reopened(tmp_path, what):
     write(tmp_path)
     with closing(Storage(tmp_path)) as storage:
         storage.closed_replicas.add(2)

@@ -71,7 +71,7 @@ WRITES = {
 
 @pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize("how", ["renamed", "link changed"])
-def test_a_swapped_directory_is_not_changed(tmp_path, how, write):
+def test_a_write_after_the_data_directory_was_swapped_fails_and_changes_nothing_there(tmp_path, how, write):
     other, path, moved = theirs(tmp_path), tmp_path / "ours", tmp_path / "moved"
     before = contents_of(other)
     if how == "link changed":
@@ -110,7 +110,7 @@ def test_commits_before_a_directory_swap_is_detected_go_to_the_original_director
         assert len(storage.entries(1)) == 4
 
 
-def test_a_swap_right_behind_the_check_changes_nothing_either(tmp_path):
+def test_a_directory_swapped_in_just_after_the_check_is_not_modified(tmp_path):
     other, path, create = theirs(tmp_path), tmp_path / "ours", OsFiles.create
     before = contents_of(other)
 
@@ -181,7 +181,7 @@ def test_a_checkpoint_of_another_cluster_is_neither_loaded_nor_deleted_nor_overw
     assert (tmp_path / "foreign-checkpoint-1-1").read_bytes() == foreign
 
 
-def test_a_deleted_lock_lets_no_second_process_in(tmp_path):
+def test_deleting_the_lock_file_does_not_let_a_second_process_open_the_directory(tmp_path):
     with opened(tmp_path) as storage:
         (tmp_path / "lock").unlink()
         with pytest.raises(StartupError, match="in use by another process"):

@@ -52,7 +52,7 @@ def copy(terms, commit=1, checkpoint=None, term=None):
         ([copy("1111", 5, (3, 1)), copy("111", 4, (4, 1))], 3, "11", []),  # A whole newest copy is taken alone.
     ],
 )
-def test_the_newest_checkpoint_and_the_unbroken_log_behind_it(copies, base, terms, missing):
+def test_salvage_chooses_the_newest_checkpoint_and_the_gapless_log_after_it(copies, base, terms, missing):
     for given in (copies, copies[::-1]):
         choice = salvage.choose(given)
         assert (choice.checkpoint.last if choice.checkpoint else GENESIS[-1]).index == base
@@ -65,7 +65,7 @@ def test_the_newest_checkpoint_and_the_unbroken_log_behind_it(copies, base, term
     ("voters", "proven", "wanted"),
     [("abc", "ab", True), ("abc", "a", False), ("abc", "ad", False), ("abcd", "ab", False), ("", "a", False)],
 )
-def test_only_a_majority_of_whole_logs_makes_up_for_a_lost_end(voters, proven, wanted):
+def test_only_a_majority_of_intact_logs_compensates_for_a_log_with_a_lost_end(voters, proven, wanted):
     assert salvage.is_outvoted(voters, proven) == wanted
 
 
@@ -102,7 +102,7 @@ FIRST = segment(1, state(1, 2, 4), "111")
         ([FIRST, segment(2, state(2, 2, 4), runs=[(1, 2, 2), (2, 3, 4)])], "1__", True),
     ],
 )
-def test_an_entry_outlasts_a_gap_only_if_no_leader_can_have_replaced_it(steps, terms, is_proven):
+def test_an_entry_before_a_gap_is_salvaged_only_if_no_leader_can_have_replaced_it(steps, terms, is_proven):
     found = {step.manifest.number: step for step in steps if isinstance(step, Segment)}
     records = [step for step in steps if isinstance(step, Record)]
     log = replay(found, records, is_end_proven=True)[0][1]
