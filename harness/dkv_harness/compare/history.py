@@ -19,7 +19,7 @@ from dkv.errors import CompareExit
 from dkv.notation import counted
 from dkv_harness.compare import comparison, pooling
 from dkv_harness.compare.comparison import ComparedRow, Comparison
-from dkv_harness.results import changes, disturbances, statistics
+from dkv_harness.results import changes, disturbances, spontaneous, statistics
 from dkv_harness.results.changes import DEFAULTS, RATE_UNIT, Change, Thresholds
 from dkv_harness.results.record import Result
 from dkv_harness.results.recording import Recording
@@ -112,6 +112,7 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
     """Judge each test that has the settings of the last one, which must have a result."""
     last = tests[-1].run
     assert last is not None, "the last test has a result"
+    last = _as_judged(last)
     entries: list[Entry] = []
     counting: dict[int, tuple[Recording, Values]] = {}
     baseline: tuple[int, ...] = ()
@@ -119,18 +120,27 @@ def judge(tests: Sequence[Kept], thresholds: Thresholds = DEFAULTS) -> History:
         if run is None:
             entries.append(Entry(name, None, Status.NO_RESULT, "the directory holds no result of a load test"))
             continue
-        if differences := comparison.different_settings(run, last):
+        judged = _as_judged(run)
+        if differences := comparison.different_settings(judged, last):
             entries.append(Entry(name, run, Status.OTHER_SETTINGS, differences))
             continue
         if is_accepted:
             counting.clear()
         baseline = tuple(counting)
-        found = _against([*counting.values()], run, thresholds) if counting else None
+        found = _against([*counting.values()], judged, thresholds) if counting else None
         status, reason = _status(run, found, is_accepted=is_accepted)
         entries.append(Entry(name, run, status, reason, found))
         if status.counts:
-            counting[place] = run, {(row.what, row.unit): row.a for row in comparison.own_rows(run)}
+            counting[place] = judged, {(row.what, row.unit): row.a for row in comparison.own_rows(judged)}
     return History(tuple(entries), baseline)
+
+
+def _as_judged(run: Recording) -> Recording:
+    """Return a test without the rows of spontaneous events, which the other tests do not have.
+
+    What such an event has cost still counts in the test's latencies and failures.
+    """
+    return replace(run, events=tuple(spontaneous.removed_from(run.events)))
 
 
 def _against(baseline: Sequence[tuple[Recording, Values]], run: Recording, thresholds: Thresholds) -> Comparison:

@@ -7,6 +7,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 import yaml
 from click.testing import CliRunner
@@ -15,10 +16,10 @@ from dkv_harness.compare import history, pooling, trend
 from dkv_harness.compare.history import Kept, Status
 from dkv_harness.results import statistics
 from dkv_harness.results.changes import DEFAULTS, Thresholds
-from dkv_harness.results.measurements import HIGHEST_RATE, Figure
+from dkv_harness.results.measurements import HIGHEST_RATE, EventRow, Figure
 from dkv_harness.results.record import Limit
 
-from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, load_test
+from tests.harness.compare.load_tests import BROKEN, BUSY_GENERATOR, BUSY_MACHINE, FAILED, keep, kill, load_test
 
 WORKFLOW = Path(__file__).parents[3] / "harness/docs/tutorial/load.yml"
 
@@ -107,6 +108,36 @@ def with_load(run, **load):
 def test_a_run_that_does_not_count_hides_no_later_regression(earlier, status):
     found = judged(load_test(), earlier, load_test(16))
     assert (found.entries[1].status, found.baseline, found.exit_code) == (status, (0,), 1)
+
+
+def with_event(run, command, *, is_first=False):
+    """Return the test with one more row in its table of events, after the others or before them."""
+    quiet, event, *_ = kill(0.5)
+    costs = [row.cost for row in run.events[1:2]]
+    costs.insert(0 if is_first else len(costs), event.cost | {"command": command})
+    listed = msgspec.structs.replace(quiet.events, commands=tuple(cost["command"] for cost in costs))
+    rows = (EventRow(listed, "dkv", 1, cost | {"number": number}) for number, cost in enumerate([quiet.cost, *costs]))
+    return replace(run, events=tuple(rows))
+
+
+@pytest.mark.parametrize("command", ["n2 takes the lead", "n2 falls silent", "n2 answers again", "n2 dies"])
+def test_a_spontaneous_event_does_not_hide_a_slowdown(command):
+    found = judged(load_test(), with_event(load_test(), command), with_event(load_test(30), command))
+    assert (found.baseline, found.exit_code) == ((0, 1), 1)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize(("stall_s", "code"), [(0.2, 0), (1, 1)])
+def test_a_stall_is_judged_although_the_runs_had_different_spontaneous_events(is_first, stall_s, code):
+    earlier = with_event(load_test(stall_s=0.2), "n2 takes the lead", is_first=is_first)
+    last = with_event(load_test(stall_s=stall_s), "n3 takes the lead", is_first=is_first)
+    found = judged(load_test(stall_s=0.2), earlier, last)
+    assert (found.baseline, found.exit_code) == ((0, 1), code)
+
+
+def test_a_command_by_hand_is_another_setting():
+    found = judged(with_event(load_test(), "kill n1, by hand"), load_test(), load_test())
+    assert found.entries[0].status is Status.OTHER_SETTINGS
 
 
 def test_a_setting_that_an_older_version_did_not_record_is_no_difference():

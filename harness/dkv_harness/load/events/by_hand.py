@@ -22,6 +22,7 @@ from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.load.verdict.failures import Disturbances
+from dkv_harness.results import spontaneous
 from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.survey.survey import State
 
@@ -40,10 +41,10 @@ _ENDED_BY = {
 """The acts that end each fault of a node, besides that node's leaving and a restart of the whole cluster."""
 _POLLED: dict[str, tuple[str, str]] = {
     State.PAUSED: ("pause {}, by hand", "resume {}, by hand"),
-    SILENT: ("{} falls silent", "{} answers again"),
+    SILENT: (spontaneous.FALLS_SILENT, spontaneous.ANSWERS_AGAIN),
     JOINS: ("add {}, by hand", ""),
     LEAVES: ("leave {}, by hand", ""),
-    LEADS: ("{} takes the lead", ""),
+    LEADS: (spontaneous.TAKES_THE_LEAD, ""),
 }
 """Maps a node's state to the names of the events that begin and end it. The second is "" if the end is no event."""
 
@@ -71,7 +72,8 @@ def windows(
     """
     ends = ends_s(seen.acts)
     found = [*_commands(seen, ends, window_s), *_polled(seen, ends, listed, window_s)]
-    found += [_window(f"{crash.node} dies", crash.at_s, LEAD_S, crash.at_s + window_s) for crash in seen.crashes]
+    for crash in seen.crashes:
+        found.append(_window(spontaneous.DIES.format(crash.node), crash.at_s, LEAD_S, crash.at_s + window_s))
     found = [each for each in found if began_s + POLLED_LEAD_S < each.from_s and each.at_s < now_s]
     found.sort(key=lambda window: window.at_s)
     if found and not listed:
