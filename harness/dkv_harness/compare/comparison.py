@@ -43,7 +43,6 @@ from dkv_harness.results.changes import (
     quantity_of,
     verdict_text,
 )
-from dkv_harness.results.event_costs import REST
 from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
@@ -100,7 +99,7 @@ OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 ROW_END = "to_s"
 """The field of an event's row that has its end. Since 0.17 (definition 2), a row lasts while its disturbance does."""
 LENGTHENED_S_MIN = 1.0
-"""Rows of one event differ in length by less than this, because its command does not always take the same time."""
+"""Rows of one event differ by this much anyway, because its command does not always take the same time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -757,20 +756,9 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
 
 
 def _is_lengthened(system: str, a: Place, b: Place) -> bool:
-    """Whether a run of 0.17 or later has time in this event's row that an older run has in its row ``rest``."""
-    older_s = []
-    newer_s = []
-    for events, number in (a, b):
-        has_rest = any(row.cost["command"] == REST for row in events.rows)
-        for cost in events.costs(number, system):
-            if cost[ROW_END] is None or cost["at_s"] is None:
-                continue
-            duration_s = cost[ROW_END] - cost["at_s"]
-            if _definitions(ROW_END, [cost]) != {1}:
-                newer_s.append(duration_s)
-            elif has_rest:
-                older_s.append(duration_s)
-    return bool(older_s and newer_s) and max(newer_s) - max(older_s) >= LENGTHENED_S_MIN
+    """Whether a run of 0.17 or later has time in this event's row that an older run would have in its row ``rest``."""
+    costs = [cost for table, number in (a, b) for cost in table.costs(number, system)]
+    return _is_redefined(ROW_END, costs) and any(cost.get("lengthened_s", 0) >= LENGTHENED_S_MIN for cost in costs)
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:

@@ -72,6 +72,8 @@ class EventWindow:
 
     It fails the test as ``error`` does, but the row still has results.
     """
+    lengthened_s: float = 0
+    """By how much the window has grown because its disturbance went on. ``to_s`` includes this time."""
 
     @property
     def title(self) -> str:
@@ -481,6 +483,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "command": window.command,
         "nodes": window.nodes,
         **plain({name: at_s - zero_s if at_s else None for name, at_s in times_s.items()}),
+        "lengthened_s": round(window.lengthened_s, 3),
         **plain({name: getattr(row, name) for name in names}),
         "stalled": row.stalled,
         "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),

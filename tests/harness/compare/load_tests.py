@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from dkv_harness.results import recording, statistics
 from dkv_harness.results.causes import Profile
-from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows, with_outside
 from dkv_harness.results.measurements import EventList
 from dkv_harness.results.record import Caveat, Requests, Result
 from dkv_harness.results.recording import Recording, RunFiles
@@ -56,17 +56,16 @@ def load_test(
     return Recording("run", manifest, samples, (), events, (result,))
 
 
-def kill(stall_s: float, *, row_s: float = 4, failed: int = 0) -> tuple:
+def kill(stall_s: float, *, row_s: float = 4, lengthened_s: float = 0, failed: int = 0) -> tuple:
     """Return the rows of a kill at 100 s, in a test that lasts until 110 s. What its row leaves is in ``rest``."""
     requests = [Request(96 + at / 100, 0.002, True, "") for at in range(1400)]
     requests[405] = requests[405]._replace(took_s=stall_s)
     for at in range(410, 410 + failed):
         requests[at] = requests[at]._replace(code="NO_LEADER")
-    windows = [EventWindow("quiet", 96, 96, 100), EventWindow("kill leader", 100, 100, 100 + row_s)]
-    if row_s < 10:
-        windows.append(EventWindow("rest", 100 + row_s, 100 + row_s, 110))
+    window = EventWindow("kill leader", 100, 100, 100 + row_s, lengthened_s=lengthened_s)
+    rows = with_outside(costs(requests, [EventWindow("quiet", 96, 96, 100), window]), requests)
     listed = EventList("", ("kill leader",), 4, False, False)
-    return tuple(kept_rows(listed, "dkv", 1, costs(requests, windows), 96))
+    return tuple(kept_rows(listed, "dkv", 1, rows, 96))
 
 
 def keep(path: Path, run: Recording) -> str:

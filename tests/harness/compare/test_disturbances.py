@@ -64,18 +64,19 @@ def test_a_disturbance_of_the_slower_run_excuses_its_times_and_nothing_else(a, b
 def of_0_16(events):
     for row in events:
         del row.cost["definitions"]["to_s"]
+        del row.cost["lengthened_s"]
     return events
 
 
 @pytest.mark.parametrize(
     ("older", "newer", "code"),
     [
-        (of_0_16(kill(0.1)), kill(2, row_s=9, failed=300), 0),
-        (of_0_16(kill(0.1)), kill(2, row_s=4.2), 1),
-        (of_0_16(kill(0.1, row_s=10)), kill(2, row_s=12), 1),
-        (kill(0.1), kill(2, row_s=9), 1),
+        (of_0_16(kill(0.1)), kill(2, row_s=9, lengthened_s=5, failed=300), 0),
+        (of_0_16(kill(0.1)), kill(2, row_s=4.2, lengthened_s=0.2), 1),
+        (of_0_16(kill(0.1)), kill(2, row_s=9), 1),
+        (kill(0.1), kill(2, row_s=9, lengthened_s=5), 1),
     ],
-    ids=["lengthened", "as long as before", "the older run has no rest", "both of 0.17"],
+    ids=["lengthened", "as long as before", "the command took longer", "both of 0.17"],
 )
 def test_a_row_is_left_unjudged_only_if_the_newer_version_lengthened_it(older, newer, code):
     found = compare(replace(load_test(), events=older), replace(load_test(), events=newer), Random(0))

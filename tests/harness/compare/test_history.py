@@ -112,8 +112,8 @@ def test_a_run_that_does_not_count_hides_no_later_regression(earlier, status):
 
 def with_event(run, command, *, is_first=False):
     """Return the test with one more row in its table of events, after the others or before them."""
-    quiet, event, *_ = kill(0.5)
-    costs = [row.cost for row in run.events[1:2]]
+    quiet, event = kill(0.5)
+    costs = [row.cost for row in run.events[1:]]
     costs.insert(0 if is_first else len(costs), event.cost | {"command": command})
     listed = msgspec.structs.replace(quiet.events, commands=tuple(cost["command"] for cost in costs))
     rows = (EventRow(listed, "dkv", 1, cost | {"number": number}) for number, cost in enumerate([quiet.cost, *costs]))

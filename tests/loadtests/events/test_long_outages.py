@@ -63,6 +63,7 @@ def test_a_window_lasts_until_its_disturbance_ends_or_the_next_event_comes(answe
         begun = [window for window in later if window.from_s < now_s]
         quiet, kill, *others = lengthening.windows([QUIET, KILL, *begun], now_s)
     assert (quiet, kill.to_s, others) == (QUIET, ends_s, later)
+    assert kill.lengthened_s == ends_s - KILL.to_s
 
 
 @pytest.mark.parametrize(("to_s", "later", "recovery_ms"), [(14.5, [], 9_210), (22, [START], math.inf)])

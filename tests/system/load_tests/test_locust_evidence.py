@@ -156,6 +156,7 @@ def test_outages_after_a_kill_and_after_down_are_in_the_rows_of_those_commands(t
     rows = {row.cost["command"]: row.cost for row in saved.events}
     assert [*rows][1:] == ["kill n1, by hand", "start n1, by hand", "down, by hand", "up, by hand"]
     assert rows["kill n1, by hand"]["recovery_ms"] == "never"
+    assert rows["kill n1, by hand"]["lengthened_s"] >= 1
     assert sum(sum(row["failures"].values()) for row in rows.values()) == saved.results[0].all.failed
     assert saved.manifest["held"] is False
     assert (tmp_path / "run" / "logs" / "n1.log").read_text()[:200] in testbed.run_dir.log("n1").read_text()

@@ -61,7 +61,9 @@ class Lengthening:
                 ordered = ordered or sorted(self._requests_since(end.at_s - SETTLED_S))
                 own = ordered[bisect_left(ordered, window.from_s, key=_due_s) :]
                 to_s, self._ends[window.to_s] = _lengthened(own, normal, end, next_s, now_s)
-            window.to_s = min(to_s, next_s or now_s)
+            to_s = min(to_s, next_s or now_s)
+            window.lengthened_s = to_s - window.to_s
+            window.to_s = to_s
         return found
 
 
