@@ -56,8 +56,10 @@ jobs:
           cat verdict.txt
           sed 's/^/    /' verdict.txt >> "$GITHUB_STEP_SUMMARY"
           # Old runs are deleted only after a pass. Otherwise a lasting regression would push out its own baseline.
+          # The oldest run that stays must have passed too, because it becomes the first baseline.
+          old='.runs[:-29] | .[:map(.verdict == "no regression") | rindex(true) // 0] | "history/" + .[].name'
           case "$code" in
-            0) printf '%s\n' history/* | head -n -30 | xargs -r rm -r ;;
+            0) dkv-harness compare history/* --out trend.html -o json | jq -r "$old" | xargs -r rm -r ;;
             2) echo "::warning title=Load test::$(tail -n 1 verdict.txt)" ;;
             *) exit "$code" ;;
           esac

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from dataclasses import replace
@@ -232,25 +233,34 @@ def test_a_history_that_cannot_be_judged_is_refused(tmp_path, monkeypatch, words
     assert refusal in done.output
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("last", "code", "warns", "runs_left"),
-    [(load_test(), 0, False, 30), (load_test(30), 1, False, 32), (load_test(30, **BUSY_MACHINE), 0, True, 32)],
-    ids=["passed", "regression", "cannot tell"],
-)
-def test_the_workflow_warns_at_exit_code_2_and_deletes_runs_only_after_a_pass(tmp_path, last, code, warns, runs_left):
+def judge_as_the_workflow(folder):
     steps = yaml.safe_load(WORKFLOW.read_text())["jobs"]["load"]["steps"]
     (script,) = (step["run"] for step in steps if "dkv-harness compare" in step.get("run", ""))
-    for number in range(30):
-        (tmp_path / f"history/failed-{number}").mkdir(parents=True)
-    kept(tmp_path / "history", 10)
-    keep(tmp_path / "history/tonight", last)
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     variables = os.environ | {"PATH": path, "GITHUB_STEP_SUMMARY": "summary.md"}
-    done = subprocess.run(
-        ["bash", "-e", "-c", script], cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=120
+    return subprocess.run(
+        ["bash", "-e", "-c", script], cwd=folder, env=variables, capture_output=True, text=True, timeout=120
     )
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
+@pytest.mark.parametrize(
+    ("last", "code", "warns", "oldest"),
+    [
+        (load_test(), 0, False, "night-02"),
+        (load_test(30), 1, False, "night-01"),
+        (load_test(30, **BUSY_MACHINE), 0, True, "night-01"),
+    ],
+    ids=["passed, and the oldest run left is no regression", "regression", "cannot tell"],
+)
+def test_the_workflow_warns_at_exit_code_2_and_deletes_runs_only_after_a_pass(tmp_path, last, code, warns, oldest):
+    kept(tmp_path / "history", 10, 10, 30, 10)
+    for number in range(27):
+        (tmp_path / f"history/refused-{number}").mkdir()
+    keep(tmp_path / "history/tonight", last)
+    done = judge_as_the_workflow(tmp_path)
     assert (done.returncode, "::warning" in done.stdout) == (code, warns), done.stderr
-    assert len([*(tmp_path / "history").iterdir()]) == runs_left
+    assert min(path.name for path in (tmp_path / "history").iterdir()) == oldest
     assert "tonight" in (tmp_path / "summary.md").read_text()
     assert (tmp_path / "trend.html").exists()
