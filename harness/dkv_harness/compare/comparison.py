@@ -297,12 +297,11 @@ def different_settings(a: Recording, b: Recording) -> str:
     settings = []
     for run in (a, b):
         lists = {row.events for row in run.events}
-        own: dict[str, object] = {
-            "system": "/".join(sorted(_systems(run))),
-            "events": "; ".join(command for listed in lists for command in listed.commands) or "none",
-            "definition": "; ".join(run.manifest.get("definition", {}).values()) or "none",
-        }
-        if run.samples:  # A test that failed at once has none.
+        own: dict[str, object] = {"definition": "; ".join(run.manifest.get("definition", {}).values()) or "none"}
+        if systems := _systems(run):  # A test that failed at once has no samples or events, and so no system.
+            own["system"] = "/".join(sorted(systems))
+            own["events"] = "; ".join(command for listed in lists for command in listed.commands) or "none"
+        if run.samples:
             own |= _settings(run)
         if lists:
             own["conditions of the events"] = sorted(listed.conditions for listed in lists)

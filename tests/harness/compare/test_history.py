@@ -141,6 +141,11 @@ def test_a_command_by_hand_is_another_setting():
     assert found.entries[0].status is Status.OTHER_SETTINGS
 
 
+def test_a_last_test_that_failed_at_once_keeps_the_earlier_ones_in_the_trend():
+    found = judged(load_test(stall_s=0.1), load_test(stall_s=0.1), replace(load_test(**FAILED), samples=()))
+    assert [entry.status for entry in found.entries] == [Status.FIRST, Status.FINE, Status.FAILED]
+
+
 def test_a_setting_that_an_older_version_did_not_record_is_no_difference():
     assert judged(with_load(load_test()), load_test(), load_test()).baseline == (0, 1)
 
