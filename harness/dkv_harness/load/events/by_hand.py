@@ -72,8 +72,10 @@ def windows(
     """
     ends = ends_s(seen.acts)
     found = [*_commands(seen, ends, window_s), *_polled(seen, ends, listed, window_s)]
-    for crash in seen.crashes:
-        found.append(_window(spontaneous.DIES.format(crash.node), crash.at_s, LEAD_S, crash.at_s + window_s))
+    found += [
+        _window(spontaneous.DIES.format(crash.node), crash.at_s, LEAD_S, crash.at_s + window_s)
+        for crash in seen.crashes
+    ]
     found = [each for each in found if began_s + POLLED_LEAD_S < each.from_s and each.at_s < now_s]
     found.sort(key=lambda window: window.at_s)
     if found and not listed:
