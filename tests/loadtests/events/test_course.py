@@ -43,9 +43,9 @@ def test_the_load_continues_after_the_last_event_until_open_requests_succeed_or_
     monkeypatch.setattr(course.CLOCK, "now_s", lambda: sum(slept_s))
     run = SimpleNamespace(environment=None, offer=None, ledger=ledger, plan=plan, collect=collect, say=print)
     run.options = SimpleNamespace(dkv_event_time=0.5)
-    events = SimpleNamespace(windows=RESTART.windows, error="", carry_out=lambda *_: None)
+    events = SimpleNamespace(windows=RESTART.windows, error="", run_in_process=lambda *_: None)
     events.disturbances = lambda _: Disturbances(4.75, [6])
-    course.Course(run, events, None)._carry_out(0)
+    course.Course(run, events, None)._run_events_and_wait(0)
     assert (sum(slept_s), judge(ledger, RESTART, plan).held) == (ended_s, held)
 
 
@@ -65,6 +65,6 @@ def test_an_overloaded_quiet_window_is_repeated_once(monkeypatch, strained, lowe
     followed = course.Course(run, events, None)
     followed._rate_to_try = lambda _: 200 if len(offered) <= strained else None
     followed._events_at(500, lowerings)
-    assert (offered, events.carry_out.called) == (rates, has_events)
+    assert (offered, events.run_in_process.called) == (rates, has_events)
     assert followed.trouble.endswith("try --dkv-rate 200") is not has_events
     assert run.environment.stats.reset_all.called is (200 in rates), "a mere repeat must drop no failure"

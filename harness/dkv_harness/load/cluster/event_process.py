@@ -142,10 +142,10 @@ async def _serve(setup: Setup, parent: Parent) -> None:
             nodes = system.layout
         parent.send(Report("ready", nodes=nodes))
         while order := await asyncio.to_thread(parent.receive, Order):
-            await _carry_out(order, cluster, parent)
+            await _run_order(order, cluster, parent)
 
 
-async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
+async def _run_order(order: Order, cluster: Cluster, parent: Parent) -> None:
     def wait_for_end() -> None:
         parent.receive(object)
         cluster.cancelled.set()

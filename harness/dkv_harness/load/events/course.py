@@ -97,7 +97,7 @@ class Course:
             if plan.has_fleet:
                 self._wait_fleet_started()
             self._wait_quiet(began_s := self._begin())
-            self._carry_out(began_s)
+            self._run_events_and_wait(began_s)
         elif not self._rates.wait_until_ready():
             self.trouble = f"no user was ready to send within {READY_S:g} s; the log may tell why"
         elif plan.finds_limit:
@@ -218,7 +218,7 @@ class Course:
         if lower is None and lowerings and self._is_strained():
             lower = rate_per_s // 2
         if lower is None:
-            self._carry_out(began_s)
+            self._run_events_and_wait(began_s)
         elif not is_repeat:
             run.say("dkv: the baseline before the first event was overloaded; repeating it")
             self._pause(offering)
@@ -262,11 +262,11 @@ class Course:
     def _quiet_requests(self) -> list[Request]:
         return self._run.ledger.requests_around(self._events.windows[0].from_s, math.inf)
 
-    def _carry_out(self, began_s: int) -> None:
+    def _run_events_and_wait(self, began_s: int) -> None:
         run = self._run
         lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
         order = Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s, CLOCK.origin_s)
-        self._events.carry_out(order, run.say)
+        self._events.run_in_process(order, run.say)
         if self._events.error:
             return
         until_s = time.monotonic() + OVERTIME_S_MAX

@@ -136,7 +136,7 @@ class EventRun:
         if not (self._traffic and self._traffic.is_absent):
             self.record()
 
-    def carry_out(self, order: Order, say: Callable[..., None]) -> None:
+    def run_in_process(self, order: Order, say: Callable[..., None]) -> None:
         """Have the events carried out, and return when the load may stop."""
         process = self._process
         over = gevent.event.Event()
