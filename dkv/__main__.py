@@ -1,6 +1,6 @@
 """The entry point of ``python -m dkv`` and of the command ``dkv``.
 
-The statements before the import of ``main`` make settings that must already be in effect during the imports.
+Some settings must be in effect while the other modules are imported, so they are made before ``main`` is imported.
 """
 
 import gc

@@ -52,8 +52,10 @@ FLAGS: Final = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" el
 """Compiler flags for fast calls. Without them, each call goes through the linker's table (PLT) and none is inlined."""
 
 QUICK_PARSE_FLAG: Final = "-Wno-misleading-indentation"
-"""Turns off a warning that is slow to check: GCC looks lines up in the source for it, which takes two minutes in a file
-of half a million lines. Without the warning the file is parsed in five seconds, and the generated code is the same.
+"""Turns off a GCC warning whose check is very slow.
+
+For this warning GCC looks up lines in the source, which takes two minutes in a file of half a million lines. Without
+it, the file is parsed in five seconds, and the generated code is the same.
 """
 
 PARALLEL_FLAGS: Final = ["-flto=auto", "-flto-partition=balanced"]
@@ -77,7 +79,8 @@ class Compile(BuildHookInterface):
     def dependencies(self) -> list[str]:
         """Return the build's dependencies: mypyc, and the libraries whose types it reads.
 
-        An editable build needs none. Hatchling does not pass the kind of build, so the call stack is searched for it.
+        An editable build needs none of them. Hatchling does not tell this hook whether the build is editable, so the
+        hook finds out by inspecting the call stack.
         """
         if any(frame.name == "get_requires_for_build_editable" for frame in traceback.extract_stack()):
             return []
@@ -135,10 +138,11 @@ def _compiler() -> list[str]:
 
 
 def _write_corrected_runtime(folder: Path) -> None:
-    """Write a copy of mypyc's ``misc_ops.c`` in which a coroutine calls ``throw`` with one argument, as Python's do.
+    """Write a patched copy of mypyc's ``misc_ops.c``, which avoids a deprecation warning when a task is cancelled.
 
-    A cancelled coroutine passes the exception on to what it awaits. mypyc calls ``throw(type, value, traceback)`` for
-    that, which is deprecated since Python 3.12. Under ``-W error`` the warning would replace the cancellation.
+    A cancelled coroutine passes the exception on to the object that it awaits. mypyc does that by calling ``throw(type,
+    value, traceback)``, which is deprecated since Python 3.12. Under ``-W error``, the warning would be raised in place
+    of the cancellation. The patched copy calls ``throw`` with one argument, as Python's own coroutines do.
     """
     source = resources.files("mypyc").joinpath("lib-rt", "misc_ops.c").read_text(encoding="utf-8")
     folder.mkdir()

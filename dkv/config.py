@@ -68,19 +68,25 @@ SECONDS_MAX = 100.0 * 365 * 86_400
 """The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
 
 SHUTDOWN_DELAY_S_MAX: Final = 600
-"""The longest ``shutdown_delay``, which exceeds the time that load balancers take to notice a failed check.
+"""The maximum of the setting ``shutdown_delay``, in seconds.
 
-A greater number was probably meant as milliseconds.
+No load balancer takes this long to notice a failed health check, so a greater value was probably meant as milliseconds.
 """
 
 BASE_DELAY_S_MAX: Final = 1
-"""The longest ``link_delay`` and ``flush_delay``. With more, no election would end within the default timeout."""
+"""The maximum of the test settings ``link_delay`` and ``flush_delay``, in seconds.
+
+With longer delays, no election would finish within the default election timeout.
+"""
 
 COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
 APPEND_BYTES_MAX = 5 * 1024 * 1024
-"""The greatest ``append_bytes``. An append may exceed that setting, and must still fit into a frame of 9 MiB."""
+"""The maximum of the Raft setting ``append_bytes``.
+
+A single append message can be larger than that setting, and must still fit into a network frame of 9 MiB.
+"""
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
@@ -237,10 +243,10 @@ def _path(where: str, value: Any) -> Path:
 
 
 def _path_text(where: str, value: Any) -> str:
-    """Return a path's text without surrounding white space, such as a Windows line end that a script leaves in a
-    variable.
+    """Validate a setting that is a path, and return it without surrounding white space.
 
-    A path that exists under the unstripped name is kept as it is, because it may hold a node's data.
+    Such white space is usually an accident, like a Windows line end that a script leaves in a variable. But if the path
+    exists with the white space, it is kept as it is, because it may hold a node's data.
     """
     if not isinstance(value, str | Path) or "\0" in str(value):
         raise StartupError(f"{where} {quoted(value)}: expected a path.")
@@ -312,7 +318,10 @@ def _number(where: str, value: Any, *, whole: bool) -> float:
 
 
 def _raft_options(where: str, value: Any) -> Options:
-    """Parse the Raft options, and clamp the sizes of appends, the window and snapshot chunks to workable values."""
+    """Parse the Raft options. Sizes are clamped to workable values instead of being rejected.
+
+    That applies to the sizes of appends, of the replication window and of snapshot chunks.
+    """
     options = _table(Options)(where, value)
     if "checkpoint_entries" in value and "checkpoint_scaling" not in value:
         options = replace(options, checkpoint_scaling=0.0)
@@ -335,7 +344,10 @@ def _autopilot(where: str, value: Any) -> AutopilotOptions:
 
 
 def _read(path: Path) -> dict[str, tuple[str, Any]]:
-    """Read the TOML file, and return setting → (its location for error messages, its value)."""
+    """Read the TOML configuration file, and return ``(location, value)`` for each setting, keyed by its name.
+
+    The location names the file and the setting, for error messages.
+    """
     data = read_bytes("--config", path)
     text = ""
     try:
@@ -407,7 +419,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "autopilot": _autopilot,
     "integrity": _table(IntegrityOptions),
 }
-"""Setting → the parser of its text or TOML value."""
+"""Maps each setting's name to the function that parses its value, which is text or a TOML value."""
 
 VARIABLES = {name: f"DKV_{name.upper()}" for name in (*_PARSE, "config")}
-"""Setting → its environment variable."""
+"""Maps each setting's name to the name of its environment variable."""

@@ -18,10 +18,12 @@ SECRET_BYTES_MIN = 16
 def data_directory(where: str, text: str, config_file: Path | None = None) -> Path:
     """Return the data directory that ``text`` names, with ``~`` expanded. ``where`` names the setting in messages.
 
-    Versions before 0.8 did not expand ``~``, and so stored their data in a folder literally named ``~``. Invariant: a
-    node never starts with an empty store while its data are in such a folder. If the folder is in the current working
-    directory, it is still used. If it is in another likely working directory (that of ``config_file``, the home
-    directory, or ``/`` as under systemd), the node refuses to start, and the error names the folder.
+    Versions before 0.8 did not expand ``~``, and so stored their data in a folder literally named ``~`` under their
+    working directory. After an upgrade, a node must not overlook those data and start with an empty store.
+
+    So if such a folder is in the current working directory, it is still used. Other likely working directories are
+    checked too: that of ``config_file``, the home directory, and ``/`` as under systemd. If the folder is in one of
+    those, the node refuses to start, and the error names the folder.
     """
     if not text.startswith("~"):
         return expand_home(text)
@@ -49,9 +51,9 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
 
 
 def _holds_files(directory: Path) -> bool:
-    """Return whether a directory may hold a node's data. One that cannot be listed is assumed to.
+    """Return whether a directory has any files that could be a node's data. Returns True if it cannot be listed.
 
-    ``lost+found`` does not count, and neither does ``lock``, which even a refused start leaves behind.
+    ``lost+found`` is ignored. So is the file ``lock``, which even a start that was refused leaves behind.
     """
     try:
         return not {"lock", "lost+found"}.issuperset(os.listdir(directory))
@@ -101,8 +103,9 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def typography_hint(text: str) -> str:
-    """Return a hint that points to a typographic quote or space in ``text``, which is hard to see, or "" if there is
-    none.
+    """Look for a curly quote or an unusual space in ``text``, and return a hint about it for an error message.
+
+    Such characters are hard to spot in a file. Returns "" if there is none.
     """
     for number, line in enumerate(text.splitlines(), 1):
         if found := re.search("[\u00a0\u2018\u2019\u201c\u201d\u201e]", line.partition("#")[0]):

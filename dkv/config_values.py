@@ -24,8 +24,10 @@ from dkv.raft.options import Options
 from dkv.runtime.memory import share_of_memory
 
 STATE_SHARE: Final = 1 / 3
-"""The default of ``state_bytes_max``, as a fraction of the machine's memory. Keys and values take twice as much memory
-if all of them change while a checkpoint is written, and the log needs memory too.
+"""The default limit for the size of all keys and values (``state_bytes_max``), as a fraction of the machine's memory.
+
+The rest is headroom. Keys and values take twice as much memory if all of them change while a checkpoint is written, and
+the log needs memory too.
 """
 
 CONNECTIONS_MAX = 10_000
@@ -37,10 +39,10 @@ RAFT_DEFAULT = Address("127.0.0.1", 50000)
 
 
 STABILIZATION_S: Final = {"local": 0.3, "lan": 2.0, "wan": 10.0}
-"""The default ``stabilization_s`` for each gossip profile: how long a node must be alive before it gets a vote.
+"""The default time for which a new node must stay alive before it gets a vote, for each gossip profile.
 
-It covers about two gossip probes, so that a flapping node is noticed. With the local profile, the Raft links show
-flapping.
+The time covers about two of gossip's failure probes, so that a node that keeps going up and down is noticed. With the
+"local" profile, such a node is noticed by its broken Raft connections instead.
 """
 REMOVE_FAILED_AFTER_S: Final = 86_400.0
 """The default time after which a failed node is removed: a day, which is longer than repairs and reboots take.
@@ -55,11 +57,12 @@ class AutopilotOptions:
 
     - ``stabilization_s``: how long a node must be alive without a break to get a vote. None selects the default of the
       gossip profile.
-    - ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
-    - ``replace_failed_after_s``: how long a node must be silent until its replicas are rebuilt on other nodes. None
-      means 5 minutes, or 30 s with the local profile.
-    - ``remove_surplus_after_s``: how long a node must be silent to lose its vote while there are more voters than
-      ``cluster_size``. None means a minute, or 10 s with the local profile.
+    - ``remove_failed_after_s``: how long a node must be silent to lose its vote. Unless ``cluster_size`` is set, each
+      new leader counts this time from zero.
+    - ``replace_failed_after_s``: in a sharded cluster, how long a node must be silent before its replicas are rebuilt
+      on other nodes. None means 5 minutes, or 30 s with the "local" gossip profile.
+    - ``remove_surplus_after_s``: a shorter delay for removing a silent node, which applies while there are more voters
+      than ``cluster_size``. None means a minute, or 10 s with the "local" gossip profile.
     """
 
     stabilization_s: float | None = None
@@ -79,10 +82,14 @@ class IntegrityOptions:
     """How often and how fast a running node checks its files and its state for damage."""
 
     scrub_interval_s: float = 3600.0
-    """The pause between two scrubs (passes that reread and verify all files). Disks take months to go bad."""
+    """The pause between two scrubs, the background passes that reread and verify all files.
+
+    It can be long, because data on a disk decay over months.
+    """
     scrub_bytes_per_s: int = 4 * 1024 * 1024
-    """The rate at which files are reread for verification: a few per cent of the slowest disk, or 1 GB in
-    four minutes.
+    """The rate at which files are reread for verification.
+
+    The default uses a few per cent of even the slowest disk's bandwidth, and checks 1 GB in four minutes.
     """
     compare_interval_s: float = 30.0
     """The pause between two comparisons of state hashes with the other members. Each costs one request per member."""
@@ -107,9 +114,11 @@ class Endpoint(NamedTuple):
 class Config:
     """One node's settings.
 
-    ``join`` holds gossip addresses of members. A node with an empty data directory joins their cluster; a node with
-    data only looks for its peers there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are the contents of the
-    files ``secret_file``, ``gossip_key`` and ``gossip_rpc_auth``.
+    ``join`` holds the gossip addresses of other nodes. A node with an empty data directory joins their cluster. A node
+    that already has data uses them only to find its peers.
+
+    Three fields hold the contents of files that other settings name: ``secret`` comes from ``secret_file``,
+    ``gossip_keyring`` from ``gossip_key``, and ``gossip_rpc_token`` from ``gossip_rpc_auth``.
     """
 
     id: str
@@ -121,14 +130,17 @@ class Config:
     advertise_rest: Address | None = None
     advertise_gossip: Address | None = None
     advertise_raft: Address | None = None
-    """The advertised REST, gossip and Raft addresses.
+    """The REST, gossip and Raft addresses that this node announces to others.
 
-    For None, the host ``advertise`` is used if that is set, and otherwise the listening address.
+    If one is None, the node announces the host in the setting ``advertise``. If that is not set either, it announces
+    the address on which it listens.
     """
     join: tuple[Address, ...] = ()
     initial_members: tuple[str, ...] = ()
-    """The nodes of a new cluster. The first one creates the cluster, once all of them run and none belongs to a
-    cluster.
+    """The nodes that are to form a new cluster.
+
+    The first node in the list creates the cluster. It waits until all listed nodes are running, and does so only if
+    none of them belongs to a cluster already.
     """
     cluster_size: int | None = None
     """The intended number of voters.
@@ -141,7 +153,7 @@ class Config:
     gossip_profile: str = "lan"
     gossip_label: str = ""
     gossip_rpc: Address | None = None
-    """The address that serves ``serf ... -rpc-addr``. None disables it."""
+    """The address on which the node accepts Serf's RPC, as used by ``serf members -rpc-addr``. None disables it."""
     gossip_rpc_auth: Path | None = None
     gossip_rpc_token: str = field(default="", repr=False)
     secret_file: Path | None = None
@@ -163,8 +175,9 @@ class Config:
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
-    """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. If it is empty,
-    ``default_host_names`` applies.
+    """The host names that clients may use for this node in the ``Host`` header.
+
+    The node's advertised name and IP addresses are always allowed. If this is empty, ``default_host_names`` decides.
     """
     trusted_proxies: tuple[str, ...] = ()
     """The networks of the load balancers whose ``X-Forwarded-For`` header is trusted, and used for the client's address
@@ -181,10 +194,17 @@ class Config:
     anonymous: str = "refuse"
     """Whether requests without a token are served although tokens are configured."""
     probes: str = "open"
-    """Whether ``/livez``, ``/readyz`` and ``/metrics`` need a token when other requests do."""
+    """Whether ``/livez``, ``/readyz`` and ``/metrics`` need an access token too, on a node that requires tokens.
+
+    With the default, "open", they need none.
+    """
     state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
     groups: Groups | None = None
-    """The number of Raft groups. 0: chosen by the cluster's size. "per-node": one per node. None: unchanged."""
+    """The number of Raft groups over which the keys are sharded.
+
+    0 lets the cluster choose the number by its size. "per-node" makes one group for each node. None leaves the
+    cluster's current setting unchanged.
+    """
     replicas: int | None = None
     zone: str = ""
     log_level: str = "info"
@@ -208,10 +228,9 @@ class Config:
 
     @property
     def remove_surplus_after_s(self) -> float:
-        """How long a voter beyond ``cluster_size`` must be silent until it is removed: as configured, or else the
-        default.
+        """How long a voter must be silent before it is removed, while there are more voters than ``cluster_size``.
 
-        The default is longer than the restart of a process.
+        This is the configured value, or else a default that is longer than the restart of a process.
         """
         return self.autopilot.remove_surplus_after_s or (10.0 if self.gossip_profile == "local" else 60.0)
 
@@ -242,10 +261,11 @@ class Config:
         return (*self.allowed_hosts, self._advertised_host) if self.allowed_hosts else ()
 
     def default_host_names(self, machine: str) -> tuple[str, ...]:
-        """Return the names allowed in ``Host`` if ``allowed_hosts`` is not set. An empty result allows all names.
+        """Return the names that the ``Host`` header may have if ``allowed_hosts`` is not set. An empty result allows
+        all.
 
-        The names are restricted only if the node's sole protection is that it listens on a loopback address. Any web
-        page can reach that address through a browser on the same ``machine``.
+        The names are restricted only for a node whose sole protection is that it listens on a loopback address. A web
+        page in a local browser could reach such a node by DNS rebinding. ``machine`` is the local host name.
         """
         if self.requires_tokens or self.is_behind_proxy or not is_loopback(self.rest.host):
             return ()
@@ -267,10 +287,11 @@ class Config:
 
     @property
     def needs_https(self) -> bool:
-        """Whether ``plain_http`` defaults to "refuse", so that a client that forgets TLS fails at once.
+        """Whether this node refuses plain HTTP by default, so that a client that forgets to use TLS fails at once.
 
-        That is the case for a node that has a certificate, requires tokens, and is not behind a proxy. It is not the
-        case while TLS is being introduced in a running cluster, since its clients and peers still lack TLS.
+        That is the case if the node has a certificate, requires tokens, and is not behind a proxy. The exception is a
+        running cluster that is being migrated to TLS (``plain_peers`` is "allow"), since its clients and peers may
+        still lack TLS.
         """
         is_migrating = self.plain_peers == "allow"
         return self.tls_cert is not None and self.requires_tokens and not is_migrating and not self.is_behind_proxy
@@ -300,10 +321,11 @@ class Config:
             raise StartupError(f"--plain-http refuse requires a certificate: {', '.join(tls)}.")
 
     def validate_founding(self) -> None:
-        """Raise ``StartupError`` if a new cluster requires tokens, but its unprotected peer ports would allow bypassing
-        them.
+        """Check the settings of a node that is about to create a new cluster. Raises ``StartupError``.
 
-        An existing cluster only gets a warning, because a rolling restart cannot add a secret.
+        If the cluster requires access tokens, its Raft and gossip ports must be protected too, or anyone could bypass
+        the tokens through them. For an existing cluster this is only a warning, because a secret cannot be added by a
+        rolling restart.
         """
         if not self.requires_tokens:
             return

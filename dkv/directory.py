@@ -1,12 +1,17 @@
 """The member directory, which maps each member's identity to its name and its REST and Raft addresses.
 
-Membership is replicated in the key-value store, as one *system row* (an internal key) ``member/<identity>`` per member.
-Until this node has caught up, it also uses gossip and *hints*: the members that it knew when it last ran
-(``members.json``). Without those addresses it could not reach any voter to fetch the rows.
+The member list is replicated in the key-value store, as one internal key (*system row*) ``member/<identity>`` for each
+member. A node that has just started needs addresses before it can fetch the current rows. So until it has caught up, it
+also uses gossip and *hints*, the members that it knew when it last ran (``members.json``). Once it has caught up, the
+rows alone decide which members exist.
 
-Invariant: a member's address is taken from gossip if the member is alive there, else from its row, else from a hint.
-Once the rows are known to be complete, they alone decide which members exist. Until then, a row may be older than the
-member's last recorded change of address (``dkv.cluster.moves``), so that record takes precedence over the row.
+Invariant: a member's address comes from the first of these sources that has it:
+
+- gossip, if the member is alive there;
+- the member's last recorded change of address (``dkv.cluster.moves``), but only until this node has caught up, because
+  its row may be older than that change;
+- the member's row;
+- a hint.
 """
 
 from __future__ import annotations
@@ -55,11 +60,11 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 
 
 def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[str, ...]:
-    """Return the addresses to join: ``targets`` (from ``--join``), or if it is empty, the ones saved in ``path``.
+    """Return the addresses of the nodes to join, and remember them in the file ``path``.
 
-    Non-empty ``targets`` are saved in ``path``. Invariant: a data directory that began by joining never founds a
-    cluster, even if its node is restarted without the flag before it was admitted. Raises ``StartupError`` if the file
-    cannot be written or read.
+    ``targets`` comes from ``--join``. If it is empty, the addresses saved by an earlier start are returned. So a node
+    that was once told to join never creates a new cluster, even if it is restarted without the flag before it was
+    admitted. Raises ``StartupError`` if the file cannot be written or read.
     """
     try:
         if targets:
@@ -121,9 +126,10 @@ class Directory:
 
     @property
     def is_complete(self) -> bool:
-        """Whether this node has caught up with the log since it started.
+        """Whether this node has caught up with the Raft log since it started.
 
-        Its replicated member list is then at least as new as the members that it has saved in local files.
+        From then on its replicated member list can be trusted, and is no older than the lists that earlier runs saved
+        to local files.
         """
         return self._complete
 
@@ -156,13 +162,18 @@ class Directory:
         return self._heard.get(identity) or self._moved.get(identity) or row or self._hints.get(identity)
 
     def named(self, name: str) -> list[MemberInfo]:
-        """Return the members with this name. There are several while a wiped node's former identity remains."""
+        """Return the members with this name.
+
+        There can be several: a node that lost its data rejoins under a new identity, and its old one stays listed for a
+        while.
+        """
         return [member for member in self.members() if member.name == name]
 
     def hint(self, identity: str | None) -> LeaderHint | None:
-        """Return the name and REST address of ``identity``, for redirects. Cached, as every reply needs it.
+        """Return the name and REST address of the leader ``identity``, for redirects.
 
-        A leader may have joined after the last row that this node has applied. Gossip then supplies its address.
+        The result is cached, because every reply needs it. If this node lags, its member list may not have the leader
+        yet. The address then comes from gossip.
         """
         if identity is None:
             return None
@@ -195,7 +206,10 @@ def checked(member: MemberInfo) -> MemberInfo:
 
 
 class _Hint(MemberInfo, frozen=True):
-    """A member in ``members.json``. Older versions write no ``crc``, and ignore it."""
+    """One member as it is saved in ``members.json``.
+
+    ``crc`` is the entry's checksum. Older versions of dkv do not write it, and ignore it when reading.
+    """
 
     crc: int | None = None
 
@@ -205,7 +219,10 @@ def _crc(member: MemberInfo) -> int:
 
 
 def load_hints(path: Path) -> list[MemberInfo]:
-    """Read what ``HintsFile`` wrote. Damaged entries are skipped, so that no wrong address is contacted."""
+    """Read the members that an earlier run saved in ``members.json``.
+
+    Damaged entries are skipped, so that no wrong address is contacted.
+    """
     try:
         hints = msgspec.json.decode(path.read_bytes(), type=list[_Hint])
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):

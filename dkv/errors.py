@@ -1,9 +1,11 @@
 """The errors that a user of dkv can meet, and the exit codes of its commands.
 
-An error's ``outcome`` says whether the operation may have happened: ``not_applied`` means that it certainly had no
-effect; ``unknown`` means that it may take effect, now or later (Jepsen's ``fail`` and ``info``). Each class is the
-one definition of its error, which nodes, clients and the OpenAPI document read. The first paragraph of its docstring is
-its description in that document. ``dkv.protocol.error_body`` has the form in JSON.
+An error's ``outcome`` says whether the operation may have happened. ``not_applied`` means that it certainly had no
+effect (Jepsen's ``fail``). ``unknown`` means that it may take effect, now or later (Jepsen's ``info``).
+
+Each error is defined only here, and nodes, clients and the OpenAPI document all use these classes. The first paragraph
+of a class's docstring becomes its description in the OpenAPI document. ``dkv.protocol.error_body`` converts errors to
+and from JSON.
 """
 
 from __future__ import annotations
@@ -47,17 +49,24 @@ class DkvError(Exception):
     fields: ClassVar[Mapping[str, Any]] = {}
     """The names and types of the ``details`` that this error may have."""
     is_final: ClassVar[bool] = False
-    """Whether this error is the result of applying a command, and so is the command's definite outcome.
+    """Whether this error is the result of applying a command, as a failed ``cas`` is.
 
-    The cluster keeps such a result under the command's idempotency id, and returns it to every attempt. So it also
-    settles the outcome of earlier attempts.
+    The cluster stores such a result under the command's idempotency id, and returns it to every retry. So the error is
+    the command's definite outcome, even if an earlier attempt got no answer.
     """
     is_of_change: ClassVar[bool] = False
-    """Whether this error is caused by an election, a handover or a restart, so that another node will soon succeed."""
+    """Whether this error is caused by an election, a leadership transfer or a restart.
+
+    A retry at another node will then soon succeed.
+    """
     request_id: str | None = None
     """The id by which the request can be found in the log of the node that answered. Set only by clients."""
     floor: int | None = None
-    """For ``MarkExpired``, the value that the new ``mark`` in the reply must exceed. Set only by nodes."""
+    """Only for ``MarkExpired``, and only on nodes: a lower bound for the replacement *mark*.
+
+    A mark is the cluster timestamp that accompanies an idempotency id. The new mark that the node puts into its reply
+    must be greater than this value.
+    """
 
     def __init__(
         self,
@@ -251,8 +260,9 @@ class Compacted(DkvError):
 
 
 class MarkExpired(DkvError):
-    """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and it is unknown
-    whether an earlier attempt was. The Python clients raise ``UnknownOutcome`` instead of this error.
+    """The call is too old to be retried safely: since it began, the cluster has forgotten some idempotency ids. This
+    attempt was not applied, and it is unknown whether an earlier attempt was. The Python clients raise
+    ``UnknownOutcome`` instead of this error.
     """
 
     code = "MARK_EXPIRED"
@@ -262,8 +272,8 @@ class MarkExpired(DkvError):
 
 
 class AnswerLost(DkvError):
-    """A batch was retried, and a value that one of its gets read the first time has changed since, so the original
-    answer cannot be returned. The batch's writes took effect exactly once.
+    """A retried batch cannot be given its original answer, because a key that it read has changed since the first
+    attempt. The batch's writes took effect exactly once.
     """
 
     code = "ANSWER_LOST"
@@ -356,8 +366,8 @@ class SlotMoved(DkvError):
 
 
 class Misdirected(DkvError):
-    """A pipelined request cannot be served at once by the Raft group that it names. Send it on a separate
-    connection.
+    """A pipelined request named a Raft group that cannot serve it without a wait. Send it again on a connection of its
+    own.
     """
 
     code = "MISDIRECTED"
@@ -440,13 +450,13 @@ class ClientClosed(DkvError):
 
 
 class FatalError(Exception):
-    """A broken invariant, or a disk that broke its guarantees. The process ends rather than continue."""
+    """An internal invariant is broken, or the disk has broken its guarantees. The process must end, not continue."""
 
 
 class ForeignFiles(FatalError):
-    """A running node's data directory, or a file in it, is no longer the one that the node opened.
+    """A running node's data directory, or a file in it, was moved, deleted or replaced after the node had opened it.
 
-    The message says what to do.
+    The error's message tells the operator what to do.
     """
 
 
@@ -486,7 +496,11 @@ class ExitCode(IntEnum):
 
 
 class NodeExit(ExitCode):
-    """The exit codes of ``dkv serve``. ``BROKEN`` is EX_SOFTWARE of sysexits.h, distinct from a crash or a refusal."""
+    """The exit codes of ``dkv serve``.
+
+    ``BROKEN`` is 70, EX_SOFTWARE of sysexits.h, so that a broken invariant can be told from a crash or a refusal to
+    start.
+    """
 
     STOPPED = 0, "told to stop, or no longer a member"
     REFUSED = 2, "it cannot start"
@@ -507,9 +521,10 @@ class ClientExit(ExitCode):
 
 
 class VerbExit(ExitCode):
-    """The exit codes of the testbed's commands that act on a cluster.
+    """The exit codes of the test harness's commands that act on a cluster.
 
-    ``USAGE`` is EX_USAGE of sysexits.h rather than click's 2, which in the testbed means an unknown outcome or verdict.
+    A usage error is 64, EX_USAGE of sysexits.h. click's usual code 2 is not available, because the harness uses 2 for
+    an unknown outcome or verdict.
     """
 
     DONE = 0, "done"
@@ -520,8 +535,9 @@ class VerbExit(ExitCode):
 
 
 class VerdictExit(ExitCode):
-    """The exit codes of commands that check a system's correctness. Invariant: 1, and only 1, means that the system is
-    wrong.
+    """The exit codes of the commands that check a system's correctness.
+
+    Invariant: the code is 1 if and only if the check has found incorrect behaviour.
     """
 
     VALID = 0, "valid"

@@ -27,10 +27,13 @@ of the message.
 
 
 def seconds_in(text: str, *, needs_unit: bool = False) -> float:
-    """Parse a duration such as ``500ms`` or ``1m30s`` into seconds. Invalid text gives NaN, which fails range checks.
+    """Parse a duration such as ``500ms`` or ``1m30s`` into seconds.
 
-    Units must be in descending order, because ``30s1m`` and ``1m1m`` are probably typos. With ``needs_unit`` a bare
-    number is invalid too. Use that where the user might equally mean milliseconds.
+    Invalid text gives NaN, so that the caller's range check rejects it. Units must be in descending order, because
+    ``30s1m`` and ``1m1m`` are probably typos.
+
+    A number without a unit means seconds. With ``needs_unit`` it is invalid instead. Use that option where a user might
+    expect a bare number to mean milliseconds.
     """
     try:
         if text[-1:].isdigit() or not _PARTS.fullmatch(text.strip()):  # Each request of a client has a bare number.

@@ -62,9 +62,12 @@ class CommandReply(msgspec.Struct, gc=False):
 
 
 class DetailedReply(CommandReply, gc=False, omit_defaults=True):
-    """A reply with the optional fields. ``encoding`` and ``type`` ("text" or "bytes") describe ``val``. ``created`` is
-    the revision at which the key was created, and ``ttl`` the seconds that it has left, or null. ``lost`` says that a
-    transaction read the value, but its first reply did not arrive and the key has changed since.
+    """A command's reply that also has optional fields.
+
+    ``encoding`` and ``type`` ("text" or "bytes") describe ``val``. ``created`` is the revision at which the key was
+    created. ``ttl`` is the seconds until the key expires, or null. ``lost`` appears in the reply to a retried
+    transaction. It says that the value which the transaction read cannot be returned, because the key has changed
+    since.
     """
 
     encoding: str | msgspec.UnsetType = msgspec.UNSET

@@ -93,9 +93,10 @@ def _tags(name: str, text: str | None) -> frozenset[str]:
 
 
 def _revisions(tags: Iterable[str]) -> set[int]:
-    """Return the revisions that the tags name.
+    """Return the revisions that these entity tags stand for.
 
-    Weak tags name none, because ``If-Match`` compares strongly (§13.1.1). Nor do tags that dkv cannot have issued.
+    Weak tags are ignored, because ``If-Match`` uses the strong comparison (RFC 9110 §13.1.1). Tags that are not in
+    dkv's format are ignored too.
     """
     found = (_REVISION.fullmatch(tag) for tag in tags)
     return {min(int(match[1]), NEVER) for match in found if match}

@@ -25,14 +25,18 @@ fewer than twice this number, half of its descriptors are reserved instead.
 """
 
 RESERVE_MAX: Final = 1024
-"""How many connections beyond the limit are accepted as a *reserve*.
+"""How many extra connections a node accepts beyond its connection limit.
 
-Each of them may make one request that is not for data, so that a full node can still be probed and managed. The reserve
-is large enough that a probe is read before the connections that arrive with it displace it.
+Each of them may make one request, such as a health probe, but none for keys or locks. So a full node can still be
+probed and managed. When there are too many extra connections, the oldest is refused. The number is large enough that a
+probe is read before that happens to it.
 """
 
 RESERVE_DESCRIPTORS_MAX: Final = 16
-"""How many of ``DESCRIPTORS_RESERVED`` the connections beyond the limit may use when no others are free."""
+"""The maximum number of reserved file descriptors (``DESCRIPTORS_RESERVED``) that can be lent to clients.
+
+They are used for connections beyond the connection limit, and only if no other descriptors are free.
+"""
 
 MalformedHandler = Callable[[web.BaseRequest, BaseException | None, str], web.StreamResponse]
 
@@ -46,10 +50,10 @@ def descriptors_for_clients() -> int:
 
 
 class Places:
-    """Counts open connections against their limit, and watchers' connections against a separate limit.
+    """Counts open client connections against the connection limit. Watches have a separate limit.
 
-    A connection either has a *place*, which counts against the limit, or is in the *reserve* of connections beyond the
-    limit. So ``limit`` clients are served, however many others are being refused.
+    Connections that were accepted beyond the limit are counted separately, in ``reserved``. So ``limit`` clients are
+    always served, however many other connections are waiting to be refused.
     """
 
     def __init__(self, connections_max: int, watchers_max: int = 0) -> None:
@@ -93,9 +97,9 @@ class Places:
 
 
 def pass_eof_on(transport: asyncio.Transport) -> None:
-    """Tell the transport's new protocol that the client has half-closed the connection.
+    """After a connection was handed to a new protocol, tell that protocol that the client has half-closed it.
 
-    The transport reports that only once, and has already reported it to the previous protocol.
+    This is needed because the transport reports the EOF only once, and the previous protocol has already received it.
     """
     if not transport.is_closing() and not cast(asyncio.Protocol, transport.get_protocol()).eof_received():
         transport.close()
@@ -112,7 +116,7 @@ def new_request(message: Any, payload: Any, protocol: Any, writer: Any, task: as
 
 
 class ContainedHandler(web.RequestHandler):
-    """aiohttp's protocol for one connection, whose unexpected errors go to ``end_connection``."""
+    """aiohttp's protocol for one connection, changed so that ``end_connection`` handles its unexpected errors."""
 
     __slots__ = ()
 
@@ -226,7 +230,10 @@ class Connection(ContainedHandler):
         return transport
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Stop counting the connection in ``Places``. dkv's fast handler (``dkv.api.lane``) counted it on accept."""
+        """Release this connection's share of the connection limit, and notify a request that is waiting on it.
+
+        The connection was counted when dkv's fast HTTP handler (``dkv.api.lane``) accepted it.
+        """
         self._places.free(self.is_reserved)
         super().connection_lost(exc)
         if self.on_hang_up is not None:
@@ -239,9 +246,10 @@ class Connection(ContainedHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Answer input that is not a valid HTTP request (400) with dkv's error.
+        """Answer a malformed HTTP request with status 400 and dkv's JSON error.
 
-        aiohttp calls this with another status only for a bug in dkv, which it passes to ``log_exception``.
+        aiohttp calls this method with any other ``status`` only after a bug in dkv. Such an error goes to
+        ``log_exception``.
         """
         if status != web.HTTPBadRequest.status_code:
             return super().handle_error(request, status, exc, message)

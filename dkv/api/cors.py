@@ -50,18 +50,24 @@ _OWN: Final = frozenset({"same-origin", "none"})
 _LOOPBACK_NAMES: Final = frozenset({"localhost.localdomain", "localhost4", "localhost6", "ip6-localhost"})
 """The names that the usual ``/etc/hosts`` files give the loopback address, besides ``localhost``."""
 _RESERVED_DOMAINS: Final = (".localhost", ".internal")
-"""No one can register a name in these domains. A container reaches its host as ``host.docker.internal``."""
+"""Domains in which no one can register a name, so their hosts are safe from DNS rebinding.
+
+For example, a container reaches its host as ``host.docker.internal``.
+"""
 
 
 class Cors:
     """One node's rules for origins and host names."""
 
     def __init__(self, origins: Collection[str], hosts: Collection[str] = (), own_hosts: Collection[str] = ()) -> None:
-        """Store the admitted ``origins``, and the names by which the node may be addressed.
+        """Store the allowed ``origins`` of web pages, and the host names under which the node may be addressed.
 
-        ``hosts`` are the names that the operator has listed. Without any, ``own_hosts`` apply, and so do the local
-        names that no web page can have. If both are empty, any name is accepted. The caller must have normalized
-        ``origins`` with ``addresses.parse_origin``, and the names with ``addresses.host_in``.
+        ``hosts`` are the names that the operator has listed. If there are none, the node accepts ``own_hosts``, plus
+        local names such as ``localhost``, which no foreign web page can have. If ``own_hosts`` is empty too, any name
+        is accepted.
+
+        The caller must have normalized ``origins`` with ``addresses.parse_origin``, and the names with
+        ``addresses.host_in``.
         """
         self._hosts = frozenset(hosts or own_hosts)
         self._has_listed_hosts = bool(hosts)
@@ -115,10 +121,11 @@ class Cors:
         return not self._has_listed_hosts and (host in _LOOPBACK_NAMES or host.endswith(_RESERVED_DOMAINS))
 
     def _check_origin(self, exchange: Exchange) -> None:
-        """Raise ``Forbidden`` for a page of another origin that is not admitted.
+        """Raise ``Forbidden`` if the request comes from a web page whose origin is neither this node nor an allowed
+        one.
 
-        ``Sec-Fetch-Site`` decides if it is present, but browsers send it only to loopback addresses and over TLS.
-        Otherwise ``Origin``, which browsers send with every write, is compared with ``Host``.
+        The header ``Sec-Fetch-Site`` decides if it is present, but browsers send it only to loopback addresses and over
+        TLS. Otherwise ``Origin``, which browsers send with every write, is compared with ``Host``.
         """
         site = exchange.headers.get(FETCH_SITE)
         origin = exchange.headers.get(ORIGIN, "")

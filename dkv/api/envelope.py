@@ -49,23 +49,33 @@ class Envelope:
         self._store = store
 
         self._shared = ""
-        """The cached header lines that all replies share, up to the value of ``X-DKV-Index``.
+        """The cached text of the header lines that all replies share.
 
-        They are built from ``_date``, ``_node_headers`` and ``_mark``.
+        It is built from ``_date``, ``_node_headers`` and ``_mark``. It ends with "X-DKV-Index: ", so that each reply
+        only has to append its index.
         """
         self._seen: View | None = None
-        """The store's ``View`` from which ``_shared`` was built. None forces a rebuild for the next reply."""
+        """The snapshot of the node's status (``View``) from which the cached headers ``_shared`` were built.
+
+        None forces a rebuild for the next reply.
+        """
         self._composed = 0.0
-        """When ``_shared`` was built. All times in this class are wall-clock times, which can jump backwards."""
+        """When the cached headers ``_shared`` were built. This is wall-clock time, which can jump backwards.
+
+        The other times in this class are wall-clock times too.
+        """
         self._kept_s = 0.0
         """How long ``_shared`` stays valid after it was built."""
         self._index = 0
         self._index_text = ""
-        """The applied index of the view ``_seen``, as a number and as text. Most replies carry this index."""
+        """The node's applied log index when the cached headers were built, as a number and as text.
+
+        Most replies carry this index, so it is formatted only once.
+        """
 
         self._date = ""
         self._second = 0.0
-        """The value of ``Date``, and the whole second that it names."""
+        """The cached value of the ``Date`` header, and the same time in whole seconds since the epoch."""
 
         self._node_headers = ""
         """The cached header lines that name the node, cluster, leader and term. They seldom change."""
@@ -73,15 +83,18 @@ class Envelope:
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
-        """The cluster, leader, term and shard count from which ``_node_headers`` was built.
+        """The cluster, leader, term and shard count from which the cached ``_node_headers`` were built.
 
-        The term starts as -1, which no view has, so the first view causes the lines to be built.
+        The term starts as -1, which differs from any real term, so the first reply builds the headers.
         """
 
         self._mark = ""
         """The cached ``X-DKV-Mark`` header line, or "" while the store has no value for it."""
         self._marked = 0.0
-        """When ``_mark`` was last fetched from the store. 0 forces a new fetch at the next rebuild of ``_shared``."""
+        """When the value of the ``X-DKV-Mark`` header was last read from the store.
+
+        0 means that it is read again the next time the cached headers are rebuilt.
+        """
 
     def reply(
         self,
@@ -157,8 +170,9 @@ class Envelope:
     def _compose(self, view: View, now: float) -> None:
         """Rebuild the cached header lines that all replies share.
 
-        They stay valid until the store's ``View`` changes (as with each applied entry), the ``X-DKV-Mark`` header is
-        due to be refreshed, or the ``Date`` header's second ends.
+        The lines stay valid until one of three things happens: the store's ``View`` changes, as it does with each
+        applied entry; the ``X-DKV-Mark`` header is due for a refresh; or the next second begins, which changes
+        ``Date``.
         """
         is_same_term = view.term == self._term and self._store.keys.cluster == self._cluster
         if not is_same_term or view.leader is not self._leader or view.shards != self._shards:

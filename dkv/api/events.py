@@ -20,7 +20,7 @@ from dkv.protocol.watch_streams import LEADERLESS_PING, PING
 from dkv.watch.merge import Offsets, PlacedChange
 
 CHUNK_BYTES: Final = 64 * 1024
-"""The size at which one write of events is cut off. A single event may be larger."""
+"""Events are collected into one write until it has reached this size. A single event may be larger."""
 
 LARGE_EVENTS_MAX: Final = 4
 """How many large events are cached in encoded form.
@@ -33,9 +33,11 @@ RETRY_MS: Final = 500
 
 
 class Event(msgspec.Struct, gc=False, omit_defaults=True):
-    """One change. ``kind`` is set, delete, expire, or delete_prefix, whose ``key`` is the prefix. ``revision`` is that
-    of the entry that made the change. Only a set has ``val``. ``encoding`` and ``type`` mark a value that is bytes.
-    ``more`` says that the next event is of the same entry.
+    """One change that a watch reports.
+
+    ``kind`` is set, delete, expire or delete_prefix. For delete_prefix, ``key`` is the prefix. ``revision`` is the
+    revision of the change. Only a set has ``val``. ``encoding`` and ``type`` are present if the value is bytes.
+    ``more`` says that the next event belongs to the same atomic write.
     """
 
     kind: str
@@ -57,7 +59,10 @@ class End(msgspec.Struct, gc=False):
 
 _to_json: Final = msgspec.json.Encoder().encode
 _LINE_ENDS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
-"""JSON allows these characters in a string, but ``requests`` and httpx end a line at them."""
+"""Maps the Unicode line separators to their JSON escapes.
+
+JSON allows these characters unescaped in a string, but ``requests`` and httpx would take them for the end of a line.
+"""
 _REMOVAL_KINDS: Final = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
 
@@ -70,9 +75,10 @@ def _encode(event: Event | End) -> bytes:
 
 
 class EventStream:
-    """Implements ``dkv.watch.watchers.Wording`` in the format of HTML's ``EventSource``.
+    """Encodes a watch as Server-Sent Events. Implements ``dkv.watch.watchers.Wording``.
 
-    An id without data is not an event. It only gives the client a position from which to resume.
+    The stream also has messages with an id but no data. A client does not see them as events. They only update the
+    position from which it resumes.
     """
 
     def __init__(self, token: Callable[[Offsets], str]) -> None:

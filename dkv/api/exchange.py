@@ -78,7 +78,10 @@ END_TO_END: Final = (
     MARK,
     MIN_INDEX,
 )
-"""The headers that belong to a request's meaning. A forwarding node passes them on, and a web page may send them."""
+"""The request headers that must reach whichever node serves the request.
+
+A forwarding node passes them on, and CORS allows a web page to send them.
+"""
 
 SMALL_BODY_BYTES: Final = 64 * 1024
 """Bodies up to this size are not counted against ``in_flight_body_bytes_max``. Even the default maximum of 1024
@@ -86,16 +89,19 @@ requests in flight then holds only 64 MiB of uncounted bodies.
 """
 
 BODY_PART_BYTES: Final = 64 * 1024
-"""A body gets ``body_timeout_s`` for each part of this size. By default, 19 uploads can share a link of 1 Mbit/s."""
+"""The timeout ``body_timeout_s`` restarts whenever this many bytes of a request body have arrived.
+
+With the default timeout, 19 uploads can share a link of 1 Mbit/s without timing out.
+"""
 
 SLOW_BODY_S: Final = 0.25
-"""A body that has not arrived within this time gives up its place in the memory queue to the next request."""
+"""An upload that takes longer than this counts as slow. The next request that waits for memory may then start."""
 
 AFTER_QUEUE_S: Final = 2.5
-"""The time that is added to a request's default timeout after it has waited in a queue for large requests.
+"""Extra time that is added to a large request's default timeout if the request had to wait in a queue.
 
-In a burst, most requests start just before they would be refused. Without the extra time, one slow commit would leave
-them all with an unknown outcome.
+In a burst, most requests leave the queue with very little time left. Without the extra time, one slow commit would make
+them all time out with an unknown outcome.
 """
 
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
@@ -108,14 +114,17 @@ _NO_PARAMETERS: Final[Parameters] = {}
 
 
 class Attempt(Progress):
-    """One attempt to serve a request: a run of its handler, and its forwarding if another node must serve it.
+    """The state of one attempt to serve a request, either at this node or by forwarding it to another.
 
-    Invariant: all state of an attempt is in this object, and the next attempt inherits only the ``stamp``. The stamp is
-    the idempotency id and the log position (*mark*) that this node, or the forwarding node, has given the write.
+    Invariant: all state of an attempt is in this object, and a retry inherits only the ``stamp``. The stamp holds the
+    idempotency id and the cluster timestamp (*mark*) that a forwarding node adds to a write, so that it can safely
+    resend the write.
 
-    ``has_lost_value`` says that a retried transaction got its stored answer, which lacks a value that the transaction
-    had read. ``is_marked`` says that the write is a single command whose caller supplied the id and the mark. Such a
-    write is as safe to send again as a stamped write.
+    ``is_marked`` says that the write is a single command whose client supplied the id and the mark itself. It is then
+    as safe to resend as with a stamp.
+
+    ``has_lost_value`` says that a retried transaction was answered from its stored result, and that a value which it
+    had read is missing from that result.
     """
 
     __slots__ = ("has_lost_value", "is_marked", "stamp")
@@ -128,25 +137,27 @@ class Attempt(Progress):
 
 
 class Exchange:
-    """One request, whether it was parsed by dkv's own fast handler (``dkv.api.lane``) or by aiohttp.
+    """One HTTP request, whether it was parsed by dkv's own fast handler (``dkv.api.lane``) or by aiohttp.
 
     - ``target``: the path and query as received. They are ASCII, since the parser refuses anything else.
     - ``headers``: the request's headers. Look them up with this module's constants, such as ``ACCEPT``.
     - ``argument``: the rest of the path after a route's prefix, still percent-encoded.
-    - ``meter``: the metrics of the request's route, once that is known.
+    - ``meter``: the metrics of the request's route, once the route is known.
     - ``content``: the body, once it has arrived.
-    - ``attempt``: the current attempt. How far it has got decides the outcome of a failure.
-    - ``forward``: that parameter, or None.
-    - ``implied_cas``: the ``cas`` that ``If-Match`` or ``If-None-Match`` stands for, if the request names none.
+    - ``attempt``: the current attempt. Its progress decides which outcome a failure reports.
+    - ``forward``: the value of the query parameter ``forward``, or None if it is absent.
+    - ``implied_cas``: the ``cas`` derived from ``If-Match`` or ``If-None-Match``, if the request has no explicit
+      ``cas``.
     - ``scheme``: "http" or "https", as the client connected. A redirect uses the same scheme.
     - ``may_wait_s``: how long the request asks to wait for a key or a lock.
-    - ``waited_s``: only for metrics and the log, where that wait does not count as this node's latency.
-    - ``upload_s``: how long the body took to arrive. ``is_slow``: it is counted among the slow ones.
-    - ``queued_s``: how long it has waited in queues, which is no time without a leader.
-    - ``extra_s``: what is added to the default timeout, for the upload and after a wait in a queue.
+    - ``waited_s``: how long it did wait. Metrics and the log do not count this time as the node's latency.
+    - ``upload_s``: how long the body took to arrive.
+    - ``is_slow``: the body is counted against the memory limit for slow uploads.
+    - ``queued_s``: how long the request has waited in queues. This does not count as time spent waiting for a leader.
+    - ``extra_s``: time that is added to the default timeout, to make up for the upload and for a wait in a queue.
     - ``grant``: what the request's access token allows.
-    - ``proxies``: the peers whose ``X-Forwarded-For`` is believed.
-    - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
+    - ``proxies``: the proxies whose ``X-Forwarded-For`` is trusted.
+    - ``memory``, ``work``: a large request's entries in the two queues of ``dkv.api.admission.bulk``.
     """
 
     __slots__ = (
@@ -246,9 +257,11 @@ class Exchange:
         return None if text is None else parse_freshness(text)
 
     def deadline(self, default_s: float) -> float:
-        """The monotonic time by which the request must be answered. Raises ``BadRequest``.
+        """Return the monotonic time by which the request must be answered. Raises ``BadRequest``.
 
-        A caller's own timeout includes its upload. The default grows by ``extra_s``, so ask again after a wait.
+        If the client has set a timeout, the time for uploading the body counts towards it. Otherwise the timeout is
+        ``default_s`` plus ``extra_s``. ``extra_s`` grows when the request waits in a queue, so call this method again
+        after such a wait.
         """
         text = self.headers.get(TIMEOUT)
         if text is not None:
@@ -272,7 +285,7 @@ class Exchange:
         return self.proxies.client_behind(self.client(), header, is_forwarded=FORWARDED_BY in self.headers)
 
     def caller(self) -> str:
-        """Describe the client for an operator: its address, and its token and forwarding node if it has any."""
+        """Describe the client for an operator: its address, its access token if any, and the forwarding node if any."""
         token = "" if self.grant is auth.ANYBODY else f" with token {self.grant.name}"
         node = f" (forwarded by {self.headers[FORWARDED_BY][:64]!r})" if FORWARDED_BY in self.headers else ""
         address = self.client()
@@ -332,8 +345,9 @@ class Exchange:
 
     @property
     def is_arriving(self) -> bool:
-        """Whether a body of known length is being sent. If the request is refused, aiohttp still reads the
-        whole body.
+        """Whether the client is sending a body of known length without waiting for "100 Continue".
+
+        aiohttp reads such a body to its end even if the request is refused.
         """
         return _CONTENT_LENGTH in self.headers and _EXPECT not in self.headers
 
@@ -426,10 +440,11 @@ class StreamedExchange(Exchange):
         return self.content
 
     def _checked_charset(self) -> str:
-        """Refuse a body that is compressed, partial or multipart. Return its charset, or "" if it is UTF-8.
+        """Return the body's charset, or "" for UTF-8. Refuse a body that is compressed, partial or multipart.
 
-        The caller refuses another charset only if the body is not pure ASCII: most charsets agree with UTF-8 on ASCII,
-        and many clients declare one by default. Charsets that do not agree, such as UTF-16, are refused here.
+        Charsets that are not supersets of ASCII, such as UTF-16, are refused here too. Any other charset is left to the
+        caller, which accepts it if the body is pure ASCII. Many clients declare some charset by default, and an ASCII
+        body means the same in it as in UTF-8.
         """
         headers = self.headers
         if _CONTENT_ENCODING in headers and headers[_CONTENT_ENCODING].lower() != "identity":
@@ -501,9 +516,9 @@ class StreamedExchange(Exchange):
         self._slow_timer = asyncio.get_running_loop().call_later(SLOW_BODY_S, self._make_way, memory)
 
     def _make_way(self, memory: Job) -> None:
-        """Give this upload's place in the memory queue to the next request, if the upload's sender is slow.
+        """If this upload's sender is slow, let the next request that waits for memory start.
 
-        The upload keeps its place if the delay is caused by this node being too busy to read.
+        The sender does not count as slow if the delay comes from this node being too busy to read.
         """
         transport = self.request.transport
         if transport is None or transport.is_closing():

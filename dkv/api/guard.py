@@ -85,7 +85,10 @@ class Guard:
         self._by_header: dict[str, Grant] = {}
 
     def grants(self) -> Mapping[str, Grant]:
-        """The grants by the hashes of their tokens. A new object is returned whenever they may have changed."""
+        """Return the rights (``Grant``) of each access token, keyed by the token's hash.
+
+        The result is a new object whenever the tokens may have changed.
+        """
         system = self._store.keys.system()
         roots = self._policy.root_tokens()
         if system is not self._system or roots is not self._roots:
@@ -146,14 +149,17 @@ class Guard:
             self._metrics.anonymous_requests += 1
 
     def renew_grant(self, exchange: Exchange) -> None:
-        """Check the token again after a wait for a body or in the queue, since it may have been revoked meanwhile."""
+        """Check the request's access token again, and update ``exchange.grant``.
+
+        Called after the request has waited for its body or in a queue, since the token may have been revoked meanwhile.
+        """
         exchange.grant = self.grant_of(exchange.headers.get(AUTHORIZATION, ""))
 
     async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:
-        """Check that the request has the authorization that its route needs.
+        """Check that the request's access token has the rights that its route needs.
 
-        Where a stale copy of the tokens could give the wrong answer, do a linearizable read first. Raises
-        ``Forbidden``, and the errors of ``identify`` and of that read.
+        This node's copy of the tokens may be out of date. If that could change the decision, a linearizable read first
+        brings the copy up to date. Raises ``Forbidden``, and the errors of ``identify`` and of that read.
         """
         if need is Need.ADMIN_TO_CHANGE:
             need = Need.TOKEN if exchange.method in ("GET", "HEAD") else Need.ADMIN

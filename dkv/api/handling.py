@@ -52,9 +52,9 @@ class OnFollower(StrEnum):
 
 
 class Handling:
-    """The steps that all of one node's requests share.
+    """The steps that all requests to one node share: request ids, admission, error handling, metrics and logging.
 
-    ``on_fatal`` is called with a broken invariant, and ends the process.
+    If an invariant is broken, ``on_fatal`` is called with the exception, and ends the process.
     """
 
     def __init__(

@@ -15,10 +15,10 @@ from dkv.runtime.logs import Complaints, Reminders
 from dkv.runtime.tls import Pacer, TlsLayer
 
 RESERVE_SHARE: Final = 0.15
-"""The fraction of its time that a busy node at its connection limit spends on handshakes with further clients.
+"""The fraction of a busy node's time that may go into TLS handshakes with clients beyond its connection limit.
 
-The node will refuse most of these clients. One TLS handshake costs as much as dozens of gets, and the rest of a refusal
-costs as much again.
+The node will refuse most of these clients anyway. One TLS handshake costs as much as dozens of gets, and the rest of
+the refusal doubles that cost.
 """
 
 

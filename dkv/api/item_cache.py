@@ -24,7 +24,8 @@ ENTRY_BYTES: Final = 300
 MISSES_MAX = 200_000
 """A full cache is emptied after this many misses.
 
-That is several times the number of rows that it holds, so a scan of a large store seldom pays for refilling it.
+The number is several times the cache's capacity in rows. So a scan of a store that is too large for the cache seldom
+has to refill the cache.
 """
 
 _encode: Final = msgspec.json.Encoder().encode
@@ -46,7 +47,9 @@ class ItemCache:
         self._misses = 0
 
     def items(self, page: StoredPage, items_of: Callable[[list[tuple[str, Row]]], list[Any]]) -> list[Any]:
-        """Return the page's items, from the cache if possible. They encode to the same JSON as
+        """Return the JSON items for the rows of a scan's page, from the cache if possible.
+
+        ``items_of`` builds the items that are not cached. The result encodes to the same JSON as
         ``items_of(page.rows)``.
         """
         items = list(map(self._items.get, page.keys))

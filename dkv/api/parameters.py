@@ -22,7 +22,10 @@ from dkv.protocol.levels import BY_STRENGTH, Level
 Parameters = dict[str, str]
 
 FORWARD: Final = "forward"
-"""The parameter that every route accepts, so that a program can add it to all its requests."""
+"""The name of the query parameter that asks a follower to forward the request to the leader.
+
+Every route accepts it, so that a program can add it to all its requests.
+"""
 
 PARAMETERS_MAX: Final = 16
 """The maximum number of query parameters. It is more than any route accepts."""

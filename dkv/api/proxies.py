@@ -35,10 +35,11 @@ class TrustedProxies:
         self._node_addresses = node_addresses
 
     def client_behind(self, peer: str, header: str, *, is_forwarded: bool) -> str:
-        """Return the client address in ``header``, or "" if it has none or ``peer`` is not trusted.
+        """Return the client's address from the ``X-Forwarded-For`` value ``header``.
 
-        ``is_forwarded`` says that the request claims to come from another node. A node passes on only addresses that
-        its own trusted proxies have reported.
+        Returns "" if the header has no address, or if the connection's ``peer`` is not trusted. ``is_forwarded`` says
+        that the request claims to come from another dkv node. Such a node passes on only addresses that its own trusted
+        proxies have reported.
         """
         sender = _address(peer) if self._networks else None
         if sender is None:

@@ -92,9 +92,9 @@ def reply(value: Value | None, revision: int, found: bool, form: Form = PLAIN) -
 
 
 def not_text() -> BadRequest:
-    """Make the error for a value that is bytes, when no encoding was asked for.
+    """Return the error for a read that finds a binary value, although the client did not ask for base64.
 
-    It is not retryable, so that a client of the first release shows this message at once instead of retrying.
+    The error is not retryable, so that clients of dkv's first release show its message at once instead of retrying.
     """
     error = BadRequest(
         "The value is bytes, which JSON cannot carry as they are. Read it with encoding=base64, or with ?raw."
@@ -168,7 +168,11 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
 
 
 def precondition_failed(key: str, condition: str, revision: int) -> PreconditionFailed:
-    """Make the 412 error. ``condition`` is the header as received, and ``revision`` the key's, or 0."""
+    """Return the 412 error for a conditional request.
+
+    ``condition`` is the ``If-Match`` or ``If-None-Match`` header as received. ``revision`` is the key's current
+    revision, or 0 if the key is missing.
+    """
     failed = PreconditionFailed(f"Key {quoted(key)} {present(revision)}, which fails {condition}. Nothing was changed.")
     failed.details["revision"] = revision
     return failed
@@ -196,7 +200,11 @@ def reply_of(command: Command, result: Result, form: Form = PLAIN) -> CommandRep
 
 
 def row_reply(row: Row | None, form: Form = PLAIN, now_ms: int = 0) -> CommandReply:
-    """The reply to one get. ``now_ms``, on the clock by which keys expire, is needed for a form with ``meta``."""
+    """Return the reply to one get.
+
+    If ``form`` asks for metadata, ``now_ms`` must be the current time on the cluster's clock for expiry. The remaining
+    time to live is computed from it.
+    """
     if row is None:
         return CommandReply(None, 0, False)
     if form is PLAIN and not isinstance(row.value, bytes):
@@ -263,9 +271,9 @@ def _revision_in(result: Result | DkvError) -> int:
 
 
 def _plain_replies(commands: list[Command], results: list[Result | DkvError]) -> list[CommandReply] | None:
-    """The fast path of ``batch_replies``. Returns None if a command failed, or a get found no text value.
+    """The fast path of ``batch_replies``. Returns None if a command failed, or if a get did not find a text value.
 
-    All sets of one log entry share one result object, whose fields are read only once.
+    All sets of one log entry share the same result object, so its fields are read only once.
     """
     replies = []
     last: object = None
@@ -290,7 +298,7 @@ def _plain_replies(commands: list[Command], results: list[Result | DkvError]) ->
 def read_replies(
     rows: Sequence[Row | None], forms: Sequence[Form] | None = None, now_ms: int = 0
 ) -> list[CommandReply]:
-    """The replies to a batch of gets, which read one state. Raises ``BatchFailure``."""
+    """Return the replies to a batch of gets, given the ``rows`` that were read. Raises ``BatchFailure``."""
     if forms is None and not any(row is not None and isinstance(row.value, bytes) for row in rows):
         return [row_reply(row) for row in rows]
     replies = [
@@ -344,7 +352,7 @@ def _failure(replies: Sequence[CommandReply | DkvError], revisions: Sequence[int
 def check_reply_size(replies: Sequence[CommandReply], *, applied: bool) -> None:
     """Raise ``TooLarge`` if the values are so large that building the reply would stall the event loop.
 
-    ``applied`` says that the request had writes, which have taken effect regardless.
+    ``applied`` says that the request also had writes. They have already taken effect, and the error does not undo them.
     """
     size = sum(len(reply.val or "") for reply in replies)
     if size > REPLY_VALUE_BYTES_MAX:

@@ -37,11 +37,12 @@ class Need(Enum):
 
 
 class Resource(msgspec.Struct, frozen=True):
-    """One path template with its methods.
+    """One path template, with a handler for each HTTP method.
 
-    - ``always``: its GET is served even when the node is overloaded or shutting down, so that operators can see why.
-    - ``is_conditional``: its handlers honour ``If-Match`` and ``If-None-Match``.
-    - ``need``: the default is for admins only, so that no resource is left open by oversight.
+    - ``always``: a GET is served even when the node is overloaded or shutting down, so that operators can see why.
+    - ``is_conditional``: the handlers honour ``If-Match`` and ``If-None-Match``.
+    - ``need``: the authorization that a request needs. The default is an admin's token, so that no route is left open
+      by oversight.
     """
 
     template: str

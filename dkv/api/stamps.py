@@ -1,11 +1,12 @@
 """The *stamp* that a node adds to a write which it forwards, so that it can safely resend the write. Does no I/O.
 
-A stamp has an idempotency id for the commands that the caller sent without one. It also has a *mark*, a time on the
-log's clock (``dkv.kv.idempotency``). The stamp travels in the header ``X-DKV-Stamp``, and the body stays as the caller
-sent it. Every attempt has the same id and mark.
+A stamp has two parts. One is an idempotency id for the commands that the client sent without an id. The other is a
+*mark*, a cluster timestamp by which the cluster can tell a new id from one that it has forgotten
+(``dkv.kv.idempotency``). The stamp travels in the header ``X-DKV-Stamp``, so the body stays as the client sent it.
+Every attempt has the same stamp.
 
-A command with the caller's own id keeps that id. The mark then protects only the node's retries: it says nothing about
-attempts that the caller made earlier.
+A command that already has the client's own id keeps that id. The mark then protects only against this node's retries,
+and not against attempts that the client made earlier.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ _HEADER: Final = re.compile(r"([0-9a-f]{24}) ([0-9]{1,18}) ([0-9]{1,9})")
 
 
 class Stamp:
-    """The idempotency id and the mark (a time on the log's clock) that a node adds to a write which it forwards.
+    """What a node adds to a write that it forwards, to make resending safe: an idempotency id and a timestamp
+    (``mark``).
 
     ``age_s`` is how long the request had been at the forwarding node when this attempt was sent.
     """
@@ -41,9 +43,10 @@ class Stamp:
         return f"{self.id} {self.mark} {int(age_s * 1000)}"
 
     def on(self, commands: Sequence[Command], token_name: str) -> list[Command]:
-        """Return the commands with this stamp's id and mark added, as they go into the log.
+        """Return the commands with this stamp's idempotency id and timestamp added, ready for the Raft log.
 
-        A command with the caller's own id keeps that id, qualified by ``token_name`` unless the name is empty.
+        A command that already has the client's own id keeps it. That id is paired with ``token_name``, the name of the
+        client's access token, unless the name is empty.
         """
         stamped = []
         for place, each in enumerate(commands):

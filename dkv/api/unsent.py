@@ -44,7 +44,10 @@ class Unsent:
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the most recent unsent body of each connection. A body that several share counts once."""
+        """The memory that unsent reply bodies take.
+
+        Only the most recent body of each connection is counted. A body that several connections share counts once.
+        """
         distinct = {id(body): len(body) for body in self._by_transport.values()}
         return sum(distinct.values())
 

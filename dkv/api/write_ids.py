@@ -1,4 +1,4 @@
-"""Gives the commands of a write the ids under which they go into the log (``dkv.kv.idempotency``)."""
+"""Prepares the idempotency ids of a write's commands for the Raft log (``dkv.kv.idempotency``)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ from dkv.protocol.auth import ANYBODY
 from dkv.store.store import Store
 
 MARK_AHEAD_MS_MAX: Final = 365 * 86_400_000
-"""How far a request's mark (``X-DKV-Mark``, a time on the log's clock) may be ahead of this node's current mark.
+"""How far the timestamp in a request's ``X-DKV-Mark`` may be ahead of this node's own such timestamp.
 
-The log's clock stops while no node runs, so a legitimate mark can be ahead by the length of a long outage. The cluster
-advances its own marks past such a mark, so without a limit one request could exhaust the range of marks.
+The limit is generous because the cluster's clock stops while no node runs. So a legitimate value can be ahead by the
+length of a long outage. A limit is still needed, because the cluster advances its own timestamps past any value that it
+accepts. One huge value could otherwise exhaust their range.
 """
 
 IDS_PER_DRAW: Final = 128
@@ -33,7 +34,10 @@ _fields: Final = msgspec.structs.astuple
 
 
 def _marked(command: Command, name: str, mark: int) -> Command:
-    """Return the command with ``mark`` added to its idempotency id, and the token's ``name`` too unless it is empty."""
+    """Return the command with its idempotency id extended by the timestamp ``mark`` and the access token's ``name``.
+
+    An empty ``name`` is left out. A command without an id is returned unchanged.
+    """
     op, key, value, cas, ttl_ms, id = _fields(command)
     return Command(op, key, value, cas, ttl_ms, MarkedId((name, id) if name else id, mark)) if id else command
 
@@ -53,13 +57,14 @@ class WriteIds:
         """
 
     def attach(self, exchange: Exchange, commands: Sequence[Command]) -> Sequence[Command]:
-        """Return the commands as they go into the log, with the token's name and the mark added to each idempotency id.
+        """Return the commands ready for the Raft log, with two things added to each idempotency id.
 
-        The name keeps the ids of different access tokens apart. All root tokens share one name. The *mark* is a time on
-        the log's clock. It comes from the request's ``X-DKV-Mark``, or from the stamp that a forwarding node has added.
-        Raises ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
+        The first is the name of the request's access token, which keeps the ids of different tokens apart. All root
+        tokens share one name. The second is the *mark*, a cluster timestamp. It comes from the request's
+        ``X-DKV-Mark``, or from the ``Stamp`` that a forwarding node has added.
 
-        Every write passes through this method, so it also marks the request as submitted.
+        Every write passes through this method, so it also records that the request has been submitted. Raises
+        ``BadRequest``, ``MarkExpired``, ``NotLeader`` or ``NoLeader``.
         """
         self._follow_feature_level()
         exchange.attempt.is_submitted = True
@@ -80,9 +85,10 @@ class WriteIds:
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
 
     def _stamp(self, exchange: Exchange, commands: Sequence[Command], name: str) -> Stamp | None:
-        """Return the ``Stamp`` that came with the request, or a new one if the write may be forwarded, or else None.
+        """Return the idempotency id and timestamp (``Stamp``) that make it safe to resend a forwarded write, or None.
 
-        So a leader does not stamp a write that it receives directly, unless the cluster is sharded.
+        If another node has forwarded the request, its stamp is used. Otherwise a new stamp is created if this node
+        might forward the write. The leader of an unsharded cluster never forwards, so it creates none.
         """
         if STAMP in exchange.headers:
             stamp = parse_stamp(exchange.headers[STAMP])

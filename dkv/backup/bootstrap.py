@@ -1,8 +1,9 @@
 """Writes and loads the *seed*: a restored cluster's first checkpoint, which holds the backup's body unchanged.
 
-A backup contains log entries, and applying them needs the whole state in memory. So ``dkv restore`` only copies them
-into the seed. The node, which has to load the state anyway, applies them at its first start, and then writes an
-ordinary checkpoint. A node that joins before then receives the seed as its snapshot, and computes the same state.
+A backup contains log entries, and applying them needs the whole state in memory. So ``dkv restore`` does not apply
+them, but only copies them into the seed. The node has to load the state anyway, so it applies them at its first start,
+and then writes an ordinary checkpoint. A node that joins before that checkpoint exists receives the seed as its
+snapshot, and computes the same state.
 """
 
 from __future__ import annotations
@@ -26,14 +27,20 @@ from dkv.raft.messages import REGULAR
 from dkv.raft.storage.checkpoint import Records
 
 MAGIC: Final = b"dkv-seed"
-"""The magic bytes of a *seed*, the checkpoint that ``dkv restore`` writes. No ordinary checkpoint block begins so."""
+"""The first bytes of a checkpoint that ``dkv restore`` has written (a *seed*).
+
+No block of an ordinary checkpoint begins with these bytes.
+"""
 
 NOT_RESTORED: Final = (MEMBER_PREFIX, lost.KEY)
 """The key prefixes of the system rows (dkv's own keys) that describe the old cluster's nodes. They are not restored."""
 
 
 class Seed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The first block of a restored checkpoint: the new cluster's first ``revision``, and the backup's ``parts``."""
+    """The header of the checkpoint that ``dkv restore`` writes.
+
+    ``revision`` is the new cluster's first revision. ``parts`` describes the backup's data for each Raft group.
+    """
 
     revision: int
     parts: tuple[Part, ...]
@@ -74,9 +81,10 @@ def load(data: Iterator[bytes]) -> KeyValue:
 
 
 def merged(replicas: Sequence[unshard.Replica], revision: int, without: tuple[str, ...]) -> Iterator[bytes]:
-    """Merge the replicas of several Raft groups into the checkpoint blocks of one unsharded state.
+    """Merge the states of several Raft groups into one unsharded state, and yield it as checkpoint blocks.
 
-    The table that maps slots to groups is left out, and so are the system rows with a prefix in ``without``.
+    The result omits the table that maps hash slots to groups. It also omits dkv's internal keys that begin with a
+    prefix in ``without``.
     """
     system = {key: row for key, row in replicas[0].machine.system.items() if not key.startswith((*without, tables.KEY))}
     system[features.KEY] = Row(str(features.unsharded(replicas[0].machine.feature_level)), revision)

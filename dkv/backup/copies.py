@@ -1,6 +1,7 @@
-"""Inspects a checkpoint's state and copies it for another cluster, block by block and without loading it.
+"""Inspects the state in a checkpoint, and copies it for a new cluster.
 
-``restore`` uses this for backups of format 1, and ``survivors`` for a state that is not sharded.
+Both work block by block, without loading the whole state into memory. The module ``restore`` uses this for backups of
+format 1, and the module ``survivors`` for a state that is not sharded.
 """
 
 from __future__ import annotations
@@ -67,9 +68,10 @@ def _row(record: bytes) -> Row:
 
 
 def copy(data: Iterable[bytes], index: int, without: tuple[str, ...]) -> Iterator[bytes]:
-    """Copy a state's blocks, giving it the new ``index`` and leaving out the system rows with a prefix in ``without``.
+    """Copy the blocks of a checkpoint for a new cluster, whose state begins at the log index ``index``.
 
-    The history is left out too, because a watch cannot be resumed in another cluster. Raises ``BadBlocks``.
+    The copy omits dkv's internal keys that begin with a prefix in ``without``. It also omits the history of changes,
+    because a watch cannot be resumed in another cluster. Raises ``BadBlocks``.
     """
     assert all(prefix.startswith(SYSTEM_PREFIX) for prefix in without), f"{without} would drop keys of users"
     dropped: list[bytes] = []

@@ -32,16 +32,19 @@ from dkv.store.contract import elsewhere
 ROW_BYTES: Final = 20
 """The approximate overhead of one key in a checkpoint, in addition to the bytes of the key and its value."""
 SLACK_BYTES: Final = 1024 * 1024
-"""If a replica's checkpoint and log exceed twice its state plus this size, a backup first writes a new checkpoint."""
-LEASE_S: Final = 60.0
-"""How long a replica keeps the data for a backup (an *excerpt*) without a renewal of the lease.
+"""A margin in the check whether a backup should first write a new checkpoint, to keep the backup small.
 
-After that, the node that takes the backup is presumed dead.
+A new checkpoint is written if ``checkpoint size + log size > 2 * state size + SLACK_BYTES``.
+"""
+LEASE_S: Final = 60.0
+"""How long a replica keeps its checkpoint and log entries available for a running backup.
+
+The node that takes the backup keeps renewing this lease. If the lease expires, that node is presumed dead.
 """
 PINS_MAX: Final = 256
-"""The maximum number of replica excerpts (checkpoint and log) that are kept for backups in progress.
+"""How many captured states (checkpoint and log) a node keeps for running backups: one per backup and Raft group.
 
-Each excerpt keeps a file open. The limit allows four backups at once, even with the maximum number of groups.
+Each of them keeps a file open. The limit allows four backups at once, even with the maximum number of groups.
 """
 
 ASK_ANOTHER: Final = "No backup was made; try again, or try another node."
@@ -51,10 +54,11 @@ BackupId = tuple[int, int]
 
 
 class ReadyExcerpt(GroupRequest, frozen=True):
-    """Asks a replica to get ready for a backup.
+    """Asks a replica to prepare for a backup, for which it may first have to write a new checkpoint.
 
-    The answer is ``(node, index)``. The index is 0 if the replica is ready. Otherwise it is the index of a checkpoint
-    that the replica has to write first. The caller then repeats the request with that ``index`` until the answer is 0.
+    The answer is ``(node, index)``. An index of 0 means that the replica is ready. Any other index is that of the
+    checkpoint which is being written. The caller then polls by repeating the request with that ``index``, until the
+    answer is 0.
     """
 
     index: int = 0
@@ -63,8 +67,9 @@ class ReadyExcerpt(GroupRequest, frozen=True):
 class PinExcerpt(GroupRequest, frozen=True):
     """Asks a replica to keep (*pin*) its current checkpoint and log for a backup. The answer is ``Pinned``.
 
-    ``hold`` is the id of the backup's read lock on all keys, or None in an unsharded cluster. A sharded group raises
-    ``SlotMoved`` if that lock is no longer held.
+    In a sharded cluster, a backup holds a read lock on all keys while it pins the Raft groups. ``hold`` is the id of
+    that lock, and the replica raises ``SlotMoved`` if the lock has been released. In an unsharded cluster ``hold`` is
+    None.
     """
 
     backup: BackupId
@@ -72,8 +77,9 @@ class PinExcerpt(GroupRequest, frozen=True):
 
 
 class FetchExcerpt(GroupRequest, frozen=True):
-    """Fetches the chunk of a replica's backup data at ``offset``. That must be the next chunk, or the previous one
-    again.
+    """Asks a replica for the chunk of its backup data that begins at ``offset``.
+
+    Chunks must be fetched in order. Only the most recent chunk may be fetched again.
     """
 
     backup: BackupId
@@ -81,8 +87,9 @@ class FetchExcerpt(GroupRequest, frozen=True):
 
 
 class KeepExcerpts(Request, frozen=True):
-    """Renews the lease on the data that a node keeps for a backup if ``is_needed`` is true, and otherwise
-    releases it.
+    """Tells a node whether a backup still needs the data that the node keeps for it.
+
+    If ``is_needed`` is true, the node renews the lease on the data. Otherwise it releases the data.
     """
 
     backup: BackupId
@@ -104,8 +111,9 @@ class Pinned(msgspec.Struct, frozen=True):
 
 
 class _Pin:
-    """One replica's data that is kept for a backup, with its lease. ``reading`` is the task that reads at
-    ``offset``.
+    """The checkpoint and log entries that one replica keeps for a running backup.
+
+    ``lease`` is the timer after which they are released. ``reading`` is the task that reads the chunk at ``offset``.
     """
 
     def __init__(self, excerpt: Excerpt, chunks: AsyncIterator[bytes], lease: asyncio.TimerHandle) -> None:
@@ -140,7 +148,9 @@ class Excerpts:
         routing.rpc.serve(KeepExcerpts, self._keep)
 
     def replace_seed(self) -> None:
-        """Request an ordinary checkpoint if the newest one is still the restored backup (a *seed*, see
+        """After a restore, ask the node to write an ordinary checkpoint.
+
+        This does something only while the newest checkpoint is still the raw backup that ``dkv restore`` wrote (see
         ``bootstrap``).
         """
         replica = self._routing.home.replica

@@ -1,15 +1,15 @@
-"""Recovery from a lost majority: makes a survivor the only member of a new cluster, in its own data directory.
+"""Recovery from a lost majority: makes a surviving node the only member of a new cluster, in its own data directory.
 
-``dkv recover`` calls this while the node is stopped. Invariant: whenever the command is killed, the directory belongs
-wholly to the old cluster or wholly to the new one.
+``dkv recover`` calls this while the node is stopped. Invariant: no matter when the command is killed, the directory
+belongs wholly to the old cluster or wholly to the new one.
 
-The switch between the clusters is one commit of the log. Before that commit, the old files are saved in a subfolder and
-the new checkpoint is written. A node that starts on the old log ignores that checkpoint, because it lies beyond the
-log's end (``dkv.raft.storage.recovery``).
+First the old files are saved in a subfolder, and the new checkpoint is written. Then one commit of the log switches to
+the new cluster. A node that starts before that commit ignores the new checkpoint, because it lies beyond the log's end
+(``dkv.raft.storage.recovery``).
 
-A damaged log cannot commit, so it is replaced by a new one. Meanwhile the file ``damaged.json``
+A damaged log cannot commit, so it is replaced by a new one. During the replacement, the file ``damaged.json``
 (``dkv.cluster.damage``) keeps nodes from starting in the directory, and points the next ``dkv recover`` to the saved
-files. In this case the switch is the deletion of that file.
+files. Deleting that file then switches to the new cluster.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ class Sign(StrEnum):
 
 
 def probe(found: Survivors) -> dict[str, Sign]:
-    """Try each member's Raft address, and return what was found there, keyed by the member's identity.
+    """Connect to each member's Raft address, and return what was found there, keyed by the member's identity.
 
-    This needs neither the secret nor a certificate, because a node that rejects the handshake has also shown that it
-    runs.
+    This needs neither the cluster's secret nor a certificate, because even a rejected handshake shows that a node is
+    running.
     """
     node = found.nodes[0]
 
@@ -88,10 +88,10 @@ def probe(found: Survivors) -> dict[str, Sign]:
 
 
 def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs: Mapping[str, Sign]) -> str:
-    """Say why this recovery looks like a mistake, or return "" if it does not.
+    """Return the reason why running ``dkv recover`` looks like a mistake, or "" if there is none.
 
-    ``stopped`` are the survivors that could be started again, which excludes damaged ones. ``groups`` has the voters of
-    each group.
+    ``stopped`` lists the stopped nodes that are undamaged, and so could simply be started again. ``groups`` has the
+    voters of each Raft group. ``signs`` says what was found at each member's address.
     """
     running = {member for member, sign in signs.items() if sign is Sign.RUNS}
     left = {*stopped, *running}
@@ -198,9 +198,10 @@ def _delete_log(node: Stopped) -> None:
 
 @contextmanager
 def _old_files_saved(node: Stopped, superseded: list[Path]) -> Iterator[None]:
-    """Save the old files in ``kept_folder``. If saving them or the ``with`` block fails, the folder is removed again.
+    """Save the node's old files in a subfolder (``kept_folder``) before the ``with`` block replaces them.
 
-    Nothing is done if the node was read from that folder, after an interrupted recovery.
+    If saving or the block fails, the subfolder is removed again. Nothing is saved if an interrupted recovery has
+    already done so, and the node's data were read from that subfolder.
     """
     folder = kept_folder(node)
     if node.source != node.directory:

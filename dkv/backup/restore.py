@@ -31,17 +31,17 @@ from dkv.runtime.files import OS_FILES
 from dkv.slots import HOME
 
 REVISION_GAP: Final = 10**9
-"""How far above the restored state's revisions the new cluster's revisions begin.
+"""The gap between a restored state's highest revision and the new cluster's first revision.
 
-The old cluster kept running after the state was saved, and clients hold its later revisions and fencing tokens, which
-must not be given out again. At 1,000 log entries per second, this gap covers eleven days.
+The old cluster may have kept running after the state was saved. Clients may hold revisions and fencing tokens from that
+time, and the new cluster must not give those out again. At 1,000 log entries per second, the gap covers eleven days.
 """
 
 AGE_MS_MAX: Final = 365 * 86_400_000
-"""The maximum age of a restored state that counts towards the gap in revisions: one year.
+"""A cap of one year on a backup's age, when the age is used to compute the restored cluster's first revision.
 
-Each millisecond of age widens ``REVISION_GAP`` by one, so that a second restore of the same backup begins above the
-first. Without the cap, a wrong clock could use up all revisions.
+The first revision increases by one for each millisecond of age, on top of ``REVISION_GAP``. So a second restore of the
+same backup begins at a higher revision than the first. Without the cap, a wrong clock could use up all revisions.
 """
 
 FIRST_REVISION_MAX: Final = (1 << INDEX_BITS) - 50 * REVISION_GAP

@@ -32,8 +32,9 @@ from dkv.runtime.files import OS_FILES, Files
 from dkv.slots import HOME
 
 INTERRUPTED: Final = "dkv recover was interrupted, and has to be run again; the data are in "
-"""The text that ``recover`` records in ``damaged.json`` while it replaces a damaged log. It is followed by the name of
-the folder with the saved files.
+"""The message that ``dkv recover`` keeps in ``damaged.json`` while it replaces a damaged log.
+
+The name of the folder with the saved old files is appended to it.
 """
 
 _CHECKPOINT_NAME: Final = re.compile(r"checkpoint-(\d+)-(\d+)")
@@ -50,21 +51,28 @@ class Stopped:
     source: Path
     """The folder that was read: ``directory``, or the folder in which an interrupted recovery has saved the files."""
     identity: Identity
-    """If only checkpoints are left, ``identity.identity`` is empty and ``identity.name`` is the directory's name."""
+    """The node's identity, as far as the files show it.
+
+    If the log is gone and only checkpoints are left, ``identity.identity`` is empty and ``identity.name`` is the
+    directory's name.
+    """
     copies: dict[GroupId, Copy]
     closed: frozenset[GroupId]
-    """The Raft groups in ``copies`` whose replica the node had already closed before it stopped."""
+    """The Raft groups that the node no longer ran when it stopped, although ``copies`` still has their data."""
     seen: dict[GroupId, int]
-    """For each Raft group, the highest log index found in any file, even if only in a damaged checkpoint's name."""
+    """For each Raft group, the highest log index that appears in any of the node's files.
+
+    Even the index in the file name of a damaged checkpoint counts.
+    """
     knows_groups: bool
     """Whether it is certain that ``copies`` includes every Raft group that the node had."""
     damage: list[str]
     """One message for each file that is damaged, missing, or belongs to another node."""
     is_log_whole: bool
     verdict: str
-    """The damage that the node recorded in ``damaged.json`` while it ran, or "".
+    """The description of damage that the node itself wrote to ``damaged.json`` while it was running, or "".
 
-    If the node recorded damage, its files may pass all checksums and still be wrong.
+    If it is not empty, the node's files may be wrong even if they pass all checksums.
     """
     written_s: float
     """When the log last changed, in seconds since the epoch."""
@@ -79,7 +87,7 @@ class Stopped:
     """The size and modification time of each log file when the directory was read (see ``stamps_of``)."""
 
     def is_end_proven(self, group: GroupId) -> bool:
-        """Whether it is certain that the node had no log entries of this Raft group beyond those found in its files."""
+        """Whether the files prove that no entries are missing from the end of this Raft group's log."""
         return self.copies[group].log.is_end_proven if group in self.copies else self.knows_groups
 
 
@@ -222,11 +230,11 @@ def _require_own_log(
 
 
 def _is_older_copy(copy: Copy, identity: Identity) -> bool:
-    """Return whether the log was replaced by an older copy of itself. The sign is a checkpoint beyond the log's end.
+    """Return whether someone seems to have overwritten the node's log with an older copy.
 
-    A snapshot that was received but not yet installed also lies beyond the log's end, and does not count. Such a
-    snapshot is recognised by two facts: it comes from another voter, and the checkpoint with which the log begins still
-    exists.
+    The evidence is a checkpoint that is newer than the log's last entry. But such a checkpoint can also be a snapshot
+    that the node had received and not yet installed. It is taken for such a snapshot if the cluster has another voter
+    that could have sent it, and the log's own base checkpoint still exists.
     """
     within = [header for header in copy.checkpoints if header.last.index <= copy.log.state.last_index]
     beyond = [header for header in copy.checkpoints if header not in within]
@@ -279,9 +287,10 @@ def _is_whole(path: Path, files: Files, progress: Progress) -> bool:
 def _identity_by_checkpoints(
     directory: Path, headers: list[CheckpointHeader | None], log: StoredLog, members: set[NodeId]
 ) -> Identity:
-    """Derive the cluster from the checkpoints, for a log from which the node's identity can no longer be read.
+    """Return the node's identity as far as its checkpoints show it, which is mainly the cluster's id.
 
-    ``members`` (from ``members.json``, if it exists) rules out checkpoints of other clusters.
+    Used if the identity can no longer be read from the log. ``members`` comes from ``members.json``, if that file
+    exists, and serves to rule out checkpoints of other clusters.
     """
     clusters = {each.cluster for each in headers if each and (not members or members & set(each.voters))}
     if len(clusters) == 1:

@@ -1,14 +1,15 @@
-"""Reads the log in a data directory that may be damaged, without changing anything. ``stopped_node`` calls it.
+"""Reads the Raft log in a data directory that may be damaged, without changing anything.
 
-This module finds out which files are the node's own. ``dkv.raft.storage.file_remains`` and
-``dkv.raft.storage.database_remains`` then put the entries together.
+The module ``stopped_node`` calls it. This module finds out which files belong to the node.
+``dkv.raft.storage.file_remains`` and ``dkv.raft.storage.database_remains`` then put the entries together.
 
-A log is either an old SQLite database ``log.db``, or a *journal* of the latest commits plus *segment* files of older
-entries. In the second case ``log.db`` is only a *marker* that holds the node's identity. Such a log has a random
-*salt*, which is stored in each segment's manifest and mixed into the journal's checksums, and so identifies its files.
+A log has one of two formats. The old format is the SQLite database ``log.db``. The new format is a *journal* with the
+latest commits, plus *segment* files with older entries. There, ``log.db`` is only a *marker* that holds the node's
+identity. A log in the new format has a random id, its *salt*. The salt is stored in each segment's manifest and mixed
+into the journal's checksums, so it shows which files belong together.
 
-Invariant: a segment or a journal record of another log, or of the cluster that ``dkv recover`` has replaced in this
-log, is never used. If the files do not show which of two logs is the node's, neither is used.
+Invariant: segments and journal records of another log are never used. Neither are those that this log wrote before
+``dkv recover`` moved it to a new cluster. If the files do not show which of two logs is the node's, neither is used.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ from dkv.runtime.files import Files
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
 _SALT: Final = re.compile(rb"\xa4salt\xcf(.{8})", re.DOTALL)
-"""Finds the log's salt (its random id) in the MessagePack of a damaged manifest.
+"""Finds the log's random id (its *salt*) in the raw MessagePack bytes of a damaged segment manifest.
 
-The journal's checksums then show whether the salt that was found is correct.
+A match can be verified, because the journal's checksums depend on the salt.
 """
 
 
@@ -133,11 +134,12 @@ class _LogFiles:
         return StoredLog(identity, logs, knows_groups, self._damage)
 
     def _owner(self, marked: Identity | None, newest: int, members: Collection[NodeId]) -> Identity:
-        """Return the identity of the node that the log belongs to.
+        """Decide which node the log belongs to, if its files disagree, and return that node's identity.
 
-        The candidates are ``marked``, which comes from ``log.db``, and the identity in the ``newest`` readable segment.
-        If a recovery has replaced one of them by the other, the later identity wins. Any other mismatch raises
-        ``StartupError``, unless ``members`` confirms the segment's identity.
+        ``marked`` is the identity in ``log.db``. It is compared with the identity in the segment number ``newest``, the
+        newest readable one. If they differ because ``dkv recover`` has created a new cluster, the new cluster's
+        identity wins. If they differ for another reason, the segment's identity is used if it is in ``members``.
+        Otherwise ``StartupError`` is raised.
         """
         owner = self._identity_of(self._segments[newest])
         if marked is None or marked.cluster == owner.cluster or identities.replaces(owner.cluster, marked.cluster):
@@ -152,11 +154,12 @@ class _LogFiles:
         return identities.read(segment.manifest.identity, self._directory)
 
     def _own_salt(self, identity: Identity | None, marked: bytes | None, members: Collection[NodeId]) -> int | None:
-        """Return the salt (the random id) of the node's own log, or None if it cannot be found.
+        """Return the random id (*salt*) of the node's own log, or None if it cannot be found.
 
-        A salt is a candidate if the journal's checksums match it, or if its segments have the identity stored in
-        ``log.db``. If there is no candidate and no such identity, ``members`` is used to choose. Raises
-        ``StartupError`` if several candidates remain.
+        The directory may have segment files of several logs, each with its own salt. A salt is a candidate if it
+        matches the journal's checksums, or if its segments name the same node as ``log.db`` does. If there is no
+        candidate and ``log.db`` names no node, the candidates are the salts whose segments name one of ``members``.
+        Raises ``StartupError`` if several candidates remain.
         """
         names = {each.manifest.salt: f"{SEGMENT}{number}" for number, each in self._segments.items()}
         owners = {each.manifest.salt: self._identity_of(each).identity for each in self._segments.values()}

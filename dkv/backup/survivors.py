@@ -29,10 +29,10 @@ from dkv.slots import HOME, SLOTS
 
 
 class Gaps(NamedTuple):
-    """The hash slots that could not be fully recovered.
+    """The hash slots whose keys could not be fully recovered.
 
-    No node has a complete copy of a ``missing`` slot. The only copy of an ``outdated`` slot is in a replica that had
-    stopped receiving that slot's writes.
+    ``missing`` has the slots of which no node has a complete copy. ``outdated`` has the slots whose only copy comes
+    from a replica that had stopped receiving their writes.
     """
 
     missing: list[int]
@@ -94,9 +94,10 @@ def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Su
 class Survivors:
     """The state of a cluster, as far as it can be recovered from its stopped ``nodes``.
 
-    For each Raft group, ``choices`` says which checkpoint and entries make up its state, and ``newest`` says which node
-    has its last entry. ``home`` is the state of the home group, which every node hosts. ``greatest`` is an upper bound
-    of all revisions and fencing tokens found in the files.
+    - ``choices``: for each Raft group, the checkpoint and log entries from which its state is rebuilt.
+    - ``newest``: for each Raft group, the node that has its last log entry.
+    - ``home``: the state of the *home* group, which runs on every node and holds the cluster's metadata.
+    - ``greatest``: an upper bound of all revisions and fencing tokens found in the files.
     """
 
     def __init__(self, nodes: list[Stopped], progress: Progress) -> None:
@@ -139,10 +140,10 @@ class Survivors:
         self.members = list({each.identity: each for each in (*members_in(self.home.system), *hints)}.values())
 
     def voters(self, group: GroupId) -> tuple[NodeId, ...]:
-        """Return the Raft group's voters.
+        """Return the voters of a Raft group.
 
-        The voters of the home group come from its log. The voters of other groups come from the shard table, which is
-        more current than a replica that has been closed.
+        For the home group, which holds the cluster's metadata, they come from its log. For other groups they come from
+        the shard table, because a node's leftover replica of a group may have an outdated list.
         """
         if group == HOME or (placement := self.table.groups.get(group)) is None:
             return self.choices[group].voters
@@ -164,10 +165,10 @@ class Survivors:
         return counted(blocks, "writing", size_bytes, self._progress)
 
     def _copies(self, group: GroupId) -> list[tuple[Stopped, Copy]]:
-        """Return each node's copy of a Raft group.
+        """Return each node's copy of a Raft group's log and checkpoints.
 
-        A node that has recorded damage (a ``verdict``) may have a wrong state. Its checkpoints are therefore used only
-        if every node with a copy has recorded damage.
+        A node that detected damage while it was running (``verdict``) may have written wrong checkpoints. So its
+        checkpoints are left out, unless all nodes with a copy have detected damage.
         """
         nodes = [node for node in self.nodes if group in node.copies]
         if all(node.verdict for node in nodes):
@@ -208,7 +209,10 @@ class Survivors:
         return group == HOME or group in node.copies or placement is None or not me or me in placement.hosts
 
     def _seen_beyond(self, group: GroupId) -> int:
-        """Return by how much the highest log index seen in any file exceeds that of the group's recovered state."""
+        """Return how many log entries of this Raft group are known to have existed beyond those that were recovered.
+
+        The number is based on the highest log index that appears in any node's files.
+        """
         return max(0, max(node.seen.get(group, 0) for node in self.nodes) - self.choices[group].last.index)
 
     def _why_empty(self) -> str:
@@ -222,10 +226,10 @@ class Survivors:
         )
 
     def _add_older_replicas(self) -> None:
-        """Fill in missing slots from outdated replicas.
+        """Look for missing hash slots in outdated replicas, and add the replicas that have some of them.
 
-        A slot is missing if it has moved to a group that is lost. A lagging replica of its former group may still have
-        it.
+        A slot can be missing because it was moved to a Raft group whose data are lost. A lagging replica of the slot's
+        previous group may still have its keys.
         """
         for group in self.newest:
             found = self._copies(group)
@@ -239,10 +243,10 @@ class Survivors:
                     self._replicas.append(older)
 
     def _holder(self, slot: int) -> Replica | None:
-        """Return the replica with the newest complete copy of the slot, or None.
+        """Return the replica with the newest complete copy of a hash slot, or None.
 
-        An empty state of the home group is ignored. It appears to own all slots, but only because that group's data are
-        lost.
+        A replica with an empty state is ignored. If the data of the first Raft group (the *home* group) are lost, its
+        empty state would otherwise appear to own all slots.
         """
         holder = unshard.holder(self._replicas, slot)
         return holder if holder is not None and holder.machine.applied_index else None

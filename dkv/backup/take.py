@@ -1,12 +1,14 @@
 """Takes a backup while the cluster runs, for ``GET /v1/backup``.
 
-A backup has an *excerpt* of each Raft group: a checkpoint and the log entries after it (module ``parts``). It comes
-from this node's replica if there is one. Each excerpt is *pinned* (captured) after a linearizable read, so it holds
-everything that was acknowledged before.
+For each Raft group, a backup has an *excerpt*: a checkpoint and the log entries after it (module ``parts``). This
+node's own replica is used if it has one. Each excerpt is captured (*pinned*) after a linearizable read, so it holds
+every write that was acknowledged before.
 
-Several groups are pinned under one read lock on all keys, and each group checks in its own state that the lock is still
-held. So no transaction is half done, and no clock is trusted. The home group is pinned first, because the read lock
-does not cover the clients' locks and tokens that it stores. The backup is the cluster's state at that moment.
+In a sharded cluster, the backup holds a read lock on all keys while it pins the groups. Each group checks in its own
+state that the lock is still held. So the backup contains no half-done transaction, and does not depend on clocks.
+
+The first group to be pinned is the *home* group. It stores the clients' locks and access tokens, which the read lock
+does not cover. The backup is the cluster's state at the moment when the home group is pinned.
 """
 
 from __future__ import annotations
@@ -42,15 +44,17 @@ from dkv.slots import HOME
 from dkv.store.contract import elsewhere
 
 POLL_INTERVAL_S: Final = 0.05
-"""The pause between two polls of a checkpoint that is being written.
+"""The interval at which a backup checks whether a replica has finished writing a checkpoint.
 
-It is also the pause between two attempts at a backup, which lets the writes proceed that the backup had blocked.
+It is also the pause before a failed backup attempt is retried. Writes that the attempt had blocked can proceed in that
+pause.
 """
 ATTEMPTS_MAX: Final = 10
-"""The maximum number of attempts to capture (*pin*) a consistent state of all Raft groups for a backup.
+"""How many times a backup tries to capture a consistent state of all Raft groups.
 
-An attempt fails if slots finish moving between the pins of two groups, or if a group releases the backup's read lock
-because it considers the lock abandoned.
+The groups are not captured at exactly the same instant, so an attempt fails if hash slots finish moving from one group
+to another in between. It also fails if a group releases the backup's read lock, because it considers the lock
+abandoned.
 """
 PIN_TIMEOUT_S: Final = 1.5
 """The timeout for capturing (*pinning*) one Raft group's state for a backup, which takes two round trips.
@@ -95,8 +99,8 @@ class Backups:
     async def begin(self, deadline: float) -> Backup:
         """Capture the state of all Raft groups, and return the backup.
 
-        Each step gets the full time that remains until ``deadline`` at the start of this call. Waiting for a checkpoint
-        may take longer.
+        ``deadline`` does not limit the whole call. If it is 5 s away when the call starts, then each step gets a
+        timeout of 5 s. Waiting for a checkpoint to be written may take even longer.
         """
         step_s = deadline - self._clock.now()
         for _ in range(ATTEMPTS_MAX):

@@ -1,11 +1,12 @@
 """Merges the states of several Raft groups into one unsharded state.
 
-Keys are hashed into *slots*, which move between groups, and each move has a higher *epoch* than the one before. The
-*home* group also holds the locks and dkv's own keys (the system rows).
+Keys are hashed into *slots*, which move between groups. The moves are numbered by an increasing *epoch*. One group, the
+*home* group, also holds the locks and dkv's own keys (the system rows).
 
-``bootstrap`` calls this for a backup, and ``survivors`` for stopped nodes. The states in a backup are all from one
-moment. The survivors' states are not: a group may be missing, and a slot may be in two groups or in the middle of a
-move. Each slot is taken from the group that owned it last, judged by the epochs.
+The module ``bootstrap`` calls this for a backup, and the module ``survivors`` for the data of stopped nodes. The states
+in a backup are all from the same moment, but those of stopped nodes are not: a group may be missing, and a slot may be
+in two groups or in the middle of a move. So each slot is taken from the group that owned it last, according to the
+epochs.
 """
 
 from __future__ import annotations
@@ -40,10 +41,10 @@ from dkv.kv.structs import Group, HorizonBlock
 from dkv.slots import HOME, SLOTS, slot_of
 
 FINISH_GAP: Final = 500_000_000
-"""The offset that is added to the log index at which ``end_transactions`` finishes prepared transactions.
+"""An offset for the revisions of the writes that are made when a restore commits unfinished transactions.
 
-It keeps their writes from getting a revision that the old cluster later gave to another value. It is half of
-``restore.REVISION_GAP``.
+``end_transactions`` adds it to a Raft group's last log index. Without it, such a write could get a revision that the
+old cluster has since given to another value. The offset is half of ``restore.REVISION_GAP``.
 """
 
 _decode_ids: Final = msgspec.msgpack.Decoder(Group).decode
@@ -67,9 +68,9 @@ class Replica(NamedTuple):
 
 
 class Endings(NamedTuple):
-    """The numbers of prepared transactions that were committed, were aborted, or are ``doubtful``.
+    """How many unfinished cross-group transactions were committed or aborted during a merge of the groups.
 
-    A doubtful transaction may have been applied in only some of its Raft groups.
+    ``doubtful`` counts those that may have been applied in only some of their Raft groups.
     """
 
     committed: int = 0
@@ -78,8 +79,9 @@ class Endings(NamedTuple):
 
 
 def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
-    """Return a sort key that is greater for a later owner of the slot, or None if the group lacks some of the slot's
-    keys.
+    """Return a sort key that says how recently a Raft group with this ``ownership`` owned the hash slot.
+
+    A greater key means a more recent owner. Returns None if the group does not have all keys of the slot.
     """
     if ownership.phase is Phase.DONE or slot not in ownership.slots:
         return (ownership.epoch, 2) if ownership.owned[slot] else None
@@ -89,9 +91,9 @@ def recency(ownership: Ownership, slot: int) -> tuple[int, int] | None:
 
 
 def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
-    """Return the replica with the newest whole copy of the slot, or None.
+    """Return the replica with the newest complete copy of a hash slot, or None.
 
-    If ``replicas`` has several of one group, the newer ones must come first.
+    If ``replicas`` contains several replicas of the same Raft group, they must be ordered newest first.
     """
     found: dict[int, tuple[tuple[int, int], Replica]] = {}
     for replica in replicas:
@@ -101,10 +103,10 @@ def holder(replicas: Sequence[Replica], slot: int) -> Replica | None:
 
 
 def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
-    """Return whether these groups together hold exactly one whole copy of each slot.
+    """Return whether these Raft groups together hold exactly one complete copy of each hash slot.
 
-    A moving slot counts for its source group if the source has stopped serving it (``FROZEN``) but has not begun to
-    drop its keys, and the target has not taken it over yet (``ARRIVING``).
+    A slot that is being moved may be served by neither group. It then counts as held by the source group if the source
+    still has all its keys (phase ``FROZEN``), and the target has not taken it over yet (phase ``ARRIVING``).
     """
     counts = [sum(column) for column in zip(*(ownership.owned for ownership in holdings.values()), strict=True)]
     for source in holdings.values():
@@ -117,14 +119,18 @@ def has_each_slot_once(holdings: Mapping[int, Ownership]) -> bool:
 
 
 def _partial_holders(replicas: Sequence[Replica], slot: int) -> list[Replica]:
-    """Return the replicas that have some of a moving slot's keys, newest first. Used if no replica has all of them."""
+    """Return the replicas that have part of a hash slot's keys because the slot was being moved, newest first.
+
+    Used if no replica has the complete slot.
+    """
     moving = [each for each in replicas if each.ownership.phase is not Phase.DONE and slot in each.ownership.slots]
     return sorted(moving, key=lambda each: (-each.ownership.epoch, each.ownership.phase is Phase.ARRIVING))
 
 
 def end_transactions(replicas: Sequence[Replica]) -> Endings:
-    """Commit or abort the prepared (undecided) transactions in these states. Those that only hold read locks are
-    skipped.
+    """Commit or abort the cross-group transactions that these replicas have prepared but not finished.
+
+    Transactions that only hold read locks are skipped.
     """
     pending = {
         txn: record.groups
@@ -152,9 +158,11 @@ def end_transactions(replicas: Sequence[Replica]) -> Endings:
 
 
 def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tuple[Verdict, bool]:
-    """Return the transaction's verdict (commit or abort), and whether it is certainly the same in all groups.
+    """Decide whether to commit or abort an unfinished cross-group transaction.
 
-    A transaction that no group has finished is committed only if the votes of all its groups are known.
+    Returns the decision, and whether it is certain to hold in all of the transaction's Raft ``groups``. If some group
+    has already finished the transaction, its decision is used. Otherwise the transaction is committed only if the votes
+    of all its groups are known.
     """
     shards = {replica.group: replica.machine.shard for replica in reversed(replicas)}
     cast = [None if (shard := shards.get(group)) is None else shard.prepared.vote_on(txn) for group in groups]
@@ -169,9 +177,10 @@ def _verdict(replicas: Sequence[Replica], txn: TxnId, groups: list[int]) -> tupl
 
 
 class Merge:
-    """Merges replicas into one state.
+    """Merges the replicas of several Raft groups into one unsharded state.
 
-    ``replicas[0]`` must be the home group's newest replica. The merged state gets its clock, locks and system rows.
+    ``replicas[0]`` must be the newest replica of the *home* group, which holds the cluster's metadata. The merged state
+    takes its clock, its locks and dkv's internal keys from that replica.
     """
 
     def __init__(self, replicas: Sequence[Replica]) -> None:
@@ -233,9 +242,10 @@ class Merge:
                     pass
 
     def _taken(self, replica: Replica, records: dict[str, bytes]) -> dict[str, bytes]:
-        """Return those of ``records`` that the merged state takes from this replica.
+        """Filter a replica's ``records``, keeping those whose hash slot the merged state takes from this replica.
 
-        Their expiry times are converted to the home group's clock.
+        Each Raft group has its own clock, so expiry times are converted to the merged state's clock, which is the home
+        group's.
         """
         machine = replica.machine
         taken = {}
@@ -252,11 +262,14 @@ class Merge:
         return taken | _records(expiring) if expiring else taken
 
     def _newest_ids(self, ids: list[list[bytes]], horizon: HorizonBlock) -> tuple[list[bytes], int, HorizonBlock]:
-        """Merge the replicas' idempotency ids, keeping the newest up to the limit ``IDS_MAX``.
+        """Merge the replicas' idempotency ids, keeping only the newest ``IDS_MAX``.
 
-        The ids come in batches (``Group``, which is not a Raft group). Returns three things: the encoded batches,
-        oldest first; the number of ids; and ``horizon``, the record of which ids are forgotten, extended to cover the
-        ids that were left out. The batches get artificial log indexes, which only preserve their order.
+        Ids are stored in batches (the class ``Group``, which is not a Raft group). Returns three things:
+
+        - the encoded batches, oldest first. They get artificial log indexes, which only preserve their order;
+        - the number of ids;
+        - the updated ``horizon``, which records how far ids have been forgotten. It now also covers the ids that were
+          dropped here.
         """
         seen: set[Id] = set()
         seen_places: dict[Id, bytes] = {}
@@ -280,11 +293,11 @@ class Merge:
         return kept[::-1], len(seen) + sum(map(len, seen_places.values())), horizon
 
     def _ids_of(self, replica: Replica, groups: list[bytes]) -> Iterator[Group]:
-        """Yield the replica's idempotency ids that belong in the merged state, newest first.
+        """Yield those batches of a replica's idempotency ids that belong in the merged state, newest first.
 
-        Their times are converted to the home group's clock. An id belongs in the merged state if its slot is taken from
-        this replica. All ids of the home group are kept, because that group also serves locks and prefix deletions,
-        whatever their slots are.
+        An id is kept if the merged state takes the id's hash slot from this replica. The *home* group, which holds the
+        cluster's metadata, keeps all its ids, because it also serves locks and prefix deletions for every slot. The
+        ids' times are converted to the home group's clock.
         """
         is_home = replica.machine is self._home
         shift_ms = self._home.clock_ms - replica.machine.clock_ms

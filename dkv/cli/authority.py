@@ -30,7 +30,10 @@ LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
 class Pair(NamedTuple):
-    """A certificate and its private key in PEM, and when it expires. Any intermediate certificates follow it."""
+    """A certificate and its private key, both in PEM, and the certificate's expiry time.
+
+    The certificate's PEM text is followed by those of any intermediate authorities.
+    """
 
     certificate: bytes
     key: bytes
@@ -46,9 +49,10 @@ def new_authority(now: datetime) -> Pair:
 
 
 class Authority:
-    """Signs nodes' certificates with the private ``key``, whose own certificate must be among ``certificates``.
+    """A certificate authority that signs nodes' certificates with the private ``key``.
 
-    Both are in PEM. The constructor raises ``ValueError`` if they are unusable.
+    ``certificates`` must contain the authority's own certificate. Both arguments are in PEM. The constructor raises
+    ``ValueError`` if they are unusable.
     """
 
     def __init__(self, certificates: bytes, key: bytes) -> None:
@@ -98,11 +102,10 @@ class Authority:
         return _pair(certificate, key, [each for each in self._chain if each.issuer != each.subject])
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """Return the authority key identifier for new certificates, copied from the authority's certificate if
-        possible.
+        """Return the authority key identifier to put into new certificates.
 
-        Verifiers find the issuer by this identifier, and tools compute it in different ways, so it is computed here
-        only if that certificate has none.
+        Verifiers use it to find the issuer, and different tools compute it differently. So it is copied from the
+        authority's own certificate, and is computed here only if that certificate has none.
         """
         try:
             stated = self._chain[0].extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
@@ -114,9 +117,10 @@ class Authority:
 
 
 def hosts_in(certificate: bytes, node: str) -> list[str]:
-    """Return the hosts of a certificate in PEM, except those that ``issue`` adds anyway. Raises ``ValueError``.
+    """Return the host names and addresses in a PEM certificate. Raises ``ValueError``.
 
-    If it lists no DNS name, Python and curl match the host against its common name, which then counts as a host.
+    The node's name and the loopback names are left out, because ``issue`` always adds them. If the certificate lists no
+    DNS name, its common name counts as a host, as it does for Python and curl.
     """
     names: list[x509.GeneralName] = []
     try:

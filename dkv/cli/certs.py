@@ -118,7 +118,11 @@ def _former_hosts(directory: Path, name: str) -> list[str]:
 
 
 def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> tuple[dict[str, Pair], bool]:
-    """Write the nodes' certificates and keys. Return them, and whether ca.pem also has the signing CA's own issuer."""
+    """Create a certificate and a key for each node, and write them into ``directory``.
+
+    Returns them by node name, together with a flag. The flag says that the signing CA is an intermediate one, and that
+    ``ca.pem`` also contains its parent CA.
+    """
     from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
 
     now = datetime.now(UTC)

@@ -79,7 +79,10 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
 
 
 def sizes_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return a warning if the nodes have different values of ``--cluster-size``, or only some have one."""
+    """Return a warning if the nodes disagree on ``--cluster-size``, and otherwise None.
+
+    It also counts as disagreement if only some nodes have the option set.
+    """
     nodes: dict[int | None, list[str]] = {}
     for answer in answers:
         if "config" in answer:
@@ -106,7 +109,7 @@ def removal_advice(status: Mapping[str, Any], nodes: Mapping[str, Any]) -> list[
 
 
 def clusters_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the warning ``clusters_differ`` if the nodes belong to different clusters, or else None.
+    """Return a warning if the nodes' ``/status`` replies show that they belong to different clusters, or else None.
 
     No single node can detect that by itself.
     """
@@ -133,9 +136,10 @@ def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _leads(answer: Mapping[str, Any]) -> dict[str, str]:
-    """Return the column with the number of Raft groups that a node leads, if it has several.
+    """Return the status table's column ``leads``, such as "2 of 4": how many of its Raft groups a node leads.
 
-    The column ``role`` describes only group 1.
+    The result is empty if the node has only one group. The column ``role`` is not enough, since it describes only group
+    1.
     """
     if len(groups := answer.get("groups", ())) <= 1:
         return {}

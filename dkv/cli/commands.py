@@ -275,8 +275,10 @@ P = ParamSpec("P")
 TIMEOUT_S = 5.0
 
 STDIN_BYTES_MAX = 4 * 1024 * 1024
-"""The limit for a value read from standard input: four times a node's default limit. So the node itself gets to refuse
-a value that is somewhat too large, while a huge file such as a disk image is not read into memory.
+"""The size limit for a value that is read from standard input.
+
+It keeps a huge file, such as a disk image, from being read into memory. It is four times a node's default limit, so a
+value that is only somewhat too large is still sent, and the node itself refuses it.
 """
 
 LEVELS = ("linearizable", "weak", "none", "strong")
@@ -406,11 +408,12 @@ _COMMON = (
 def client_command(
     name: str, *, answers_no: bool = False, timeout_help: str = "", cls: type[click.Command] = TakesData
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
-    """Turn a function into a click command with the common options, which it receives as ``Options``.
+    """A decorator that turns a function into a click command with the options that all client commands share.
 
-    A client error ends the command with a message and an exit code. Set ``answers_no`` if the command's exit code 1 is
-    an answer about the data, such as "no value" (see ``exit_code``). For a command that waits, ``timeout_help`` is the
-    help text that explains what its ``--timeout`` means.
+    The function receives these options as ``Options``. A client error ends the command with a message and an exit code.
+
+    Set ``answers_no`` if the command uses exit code 1 for a negative answer, such as "the key has no value" (see
+    ``exit_code``). ``timeout_help`` replaces the help text of ``--timeout``, for a command that waits.
     """
 
     def decorate(function: Callable[Concatenate[Options, P], None]) -> click.Command:
@@ -497,11 +500,13 @@ def complain(sentence: str) -> None:
 
 
 def exit_code(error: DkvError, *, answers_no: bool = False) -> ClientExit:
-    """Return the exit code for an error. An outage never gets code 1, which scripts read as "not found".
+    """Return the exit code for an error.
 
-    An *outage* is an error that a retry may avoid, or a reply that is not from dkv, such as a proxy's 502. A full disk
-    or store normally counts as a refusal, with code 1. With ``answers_no`` it counts as an outage instead, because such
-    a command uses code 1 for an answer about the data, such as "no value".
+    Scripts read code 1 as "not found", so an *outage* never gets that code. An outage is an error that a retry may
+    avoid, or a reply that is not from dkv, such as a proxy's 502.
+
+    A full disk or store normally gets code 1, like other refusals. But if ``answers_no`` is set, the command uses code
+    1 for a negative answer, such as "the key has no value". A full disk or store then counts as an outage.
     """
     if isinstance(error, UnknownOutcome):
         return ClientExit.UNKNOWN
@@ -522,7 +527,10 @@ level_option = click.option(
 
 
 def value_limit(client: Client) -> str:
-    """Return a clause that states the cluster's size limit for a value, for input that is too large to be sent."""
+    """Return the part of an error message that states the cluster's size limit for a value.
+
+    It is used when the input is too large to be sent at all. The limit is fetched from a node, if one answers.
+    """
     with suppress(DkvError):
         if limit := client.status().get("value_bytes_max"):
             return f"for a value the limit is {limit} bytes"

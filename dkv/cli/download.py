@@ -43,9 +43,9 @@ from dkv.runtime.certificates import explain
 from dkv.runtime.files import OS_FILES
 
 SILENCE_S: Final = 2.0
-"""After this long without data, the download requests the node's status to check that the node is still alive.
+"""If the download receives no data for this long, it requests ``/status`` to check that the node is still alive.
 
-A node that is only busy writing a checkpoint answers that request.
+A node that is merely busy writing a checkpoint still answers that request.
 """
 
 ROUNDS: Final = 3
@@ -65,10 +65,10 @@ class Unsaved(Exception):
 def candidates(given: list[str], nodes: Any) -> list[str]:
     """Return the addresses to ask for a backup, in order. ``nodes`` is the reply of ``/nodes``.
 
-    Followers come first, because sending a backup slows a leader's writes.
+    Followers come before the leader, because sending a backup slows a leader's writes.
 
-    If none of the addresses ``given`` by the user has a member's port, they are assumed to be proxies. They then come
-    before all members, because the members may be unreachable.
+    ``given`` has the addresses that the user named. If none of them uses the port of a member, they are assumed to be
+    proxies. They are then tried first, because the members may not be reachable directly.
     """
     members = [row for row in rows_of(nodes) if isinstance(row.get("rest"), str)]
     followers = [row["rest"] for row in members if row.get("reachable") and not row.get("leader")]

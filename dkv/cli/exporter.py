@@ -1,7 +1,7 @@
-"""The ``Exporter`` of ``dkv export`` scans a snapshot in pages, adapting their size and timeout to the throughput.
+"""Scans a snapshot in pages for ``dkv export``, and adapts the pages' size and timeout to the throughput.
 
-A node of a sharded cluster may have to fetch a page from other nodes. If the link between the nodes is slow, the client
-sees no progress in the meantime.
+The timeout may have to grow because, in a sharded cluster, a node may first fetch a page from other nodes. If the link
+between the nodes is slow, the client receives nothing during that time.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from dkv.runtime.transfer_window import TransferWindow
 PAGE_KEYS_MIN: Final = 8
 """The number of keys in a large export's first page, which is also the minimum for later pages.
 
-On a fast link, the eighth page reaches the full size.
+The page size grows from there. On a fast link, it reaches the maximum with the eighth page.
 """
 
 
 class Exporter:
     """Scans the keys for ``dkv export``, in pages whose size adapts to the throughput.
 
-    With ``allows_slow_link``, if a page times out while its node still answers, that page and all later ones get a long
-    timeout.
+    ``allows_slow_link`` permits a longer timeout. If a page times out although its node is still alive, the page is
+    then requested again with a long timeout, which also applies to all later pages.
     """
 
     def __init__(self, client: Client, *, allows_slow_link: bool) -> None:
@@ -67,8 +67,9 @@ class Exporter:
         return done
 
     def _fetch_full_page(self, paging: Paging[Any]) -> Done[Page] | None:
-        """Fetch a page of the maximum size. Return None if the user's timeout expires, since smaller pages
-        may succeed.
+        """Try to fetch a page of the maximum size.
+
+        If the user has set a timeout and it expires, return None, so that the caller can try smaller pages.
         """
         paging.resize(PAGE_KEYS_MAX)
         try:
@@ -89,8 +90,10 @@ class Exporter:
         return self._fetch_with_long_timeout(paging)
 
     def _may_be_fetching(self, node: str | None) -> bool:
-        """Whether a page that has timed out may still be in transfer between nodes. ``node`` is None for the first
-        page.
+        """After a page has timed out, return whether its node may merely be slow in fetching it from other nodes.
+
+        That is plausible if the cluster is sharded and ``node`` still answers. ``node`` is None for the first page, and
+        then any node is asked.
         """
         if node is not None and not self._client._session.nodes.routes.is_sharded:
             return False

@@ -47,8 +47,9 @@ _FOREIGN: Final = (
     ),
     (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
 )
-"""A pattern for each other format, and the advice to give. The patterns cannot match inside a value of a dkv export,
-because quotes are escaped there.
+"""Patterns that recognise files in formats other than a dkv export, each with advice on how to import such a file.
+
+The patterns cannot match inside a value of a dkv export, because quotes are escaped there.
 """
 
 
@@ -76,7 +77,10 @@ codecs.register_error(_AS_SURROGATE, lambda error: ("\udc00", getattr(error, "en
 
 
 class _Rejoined(io.RawIOBase):
-    """A stream that yields ``head`` and then ``rest``. It undoes the reading of ``head``, since a pipe cannot seek."""
+    """A stream that returns the bytes ``head``, followed by the rest of the file ``rest``.
+
+    It serves to put back bytes that were already read from a pipe, which cannot seek.
+    """
 
     def __init__(self, head: bytes, rest: BinaryIO) -> None:
         self._head = head

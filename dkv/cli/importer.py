@@ -1,11 +1,12 @@
 """The ``Importer`` of ``dkv import`` turns the lines of an export into batches of sets, and keeps several in flight.
 
-Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
-of a key wins, and an interrupted import can be resumed from one line with the same result.
+Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So if a key
+appears on several lines, the last line wins. And an interrupted import can be resumed at a line number, with the same
+result as an uninterrupted one.
 
-A file that fits into one batch is sent as one batch, and so is imported atomically. Otherwise the number of bytes in
-flight adapts to the link's throughput. By default a batch gets a long timeout (``slow_requests``). Behind a load
-balancer, a batch is sent again if it takes much longer than the previous batch.
+A file that fits into one batch is sent as one batch, and so is imported atomically. For larger files, the number of
+bytes in flight adapts to the link's throughput. By default a batch gets a long timeout (``slow_requests``). Behind a
+load balancer, a batch is sent again if it takes much longer than the previous batch.
 """
 
 from __future__ import annotations
@@ -62,10 +63,10 @@ IN_FLIGHT_MAX: Final = 4
 """How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
 
 WINDOW_BYTES_MIN: Final = 4 * 1024
-"""The initial and minimum number of bytes in flight. A line that is longer than this is sent alone.
+"""The initial and minimum limit for an import's bytes in flight. A line that is longer than this is sent alone.
 
-The time that these bytes take is used as the link's latency. So it must be short even if a leader sends them to four
-followers over one link of 1 Mbit/s.
+The importer measures the link's latency by how long a batch of this size takes. So the size must be small enough to be
+sent quickly, even if the leader replicates it to four followers over one link of 1 Mbit/s.
 """
 
 SMALL_BATCH_BYTES: Final = 32 * 1024
@@ -73,9 +74,9 @@ SMALL_BATCH_BYTES: Final = 32 * 1024
 
 HEDGE_S_MIN: Final = TIMEOUT_S / 2
 HEDGE_FACTOR: Final = 3
-"""An unanswered batch is sent again after this multiple of its expected duration.
+"""An unanswered batch is sent again after ``HEDGE_FACTOR`` times its expected duration.
 
-It is never sent again sooner than ``HEDGE_S_MIN``, as it would be with the usual timeout.
+The wait is at least ``HEDGE_S_MIN``, which is when an ordinary request with the default timeout would be retried.
 """
 
 SLOWEST_BYTES_PER_S: Final = 2 * BATCH_BYTES_MAX / SLOW_TIMEOUT_S
@@ -112,11 +113,11 @@ Answers = list[Answer | DkvError]
 
 @dataclass(slots=True)
 class _Batch:
-    """Lines that are sent in one request.
+    """Lines of the input that are sent in one request.
 
-    ``is_risky`` means that a node might refuse one of the lines. No other batch is in flight together with a risky
-    batch, so that no later line is stored if it is refused. ``window_bytes`` is the limit on the bytes in flight at the
-    time when the batch was sent.
+    ``is_risky`` means that a node might refuse one of the lines. A risky batch is sent with no other batch in flight,
+    so that a refusal does not leave later lines stored. ``window_bytes`` records the importer's limit for bytes in
+    flight at the time when the batch was sent.
     """
 
     numbers: list[int] = field(default_factory=list)
@@ -134,9 +135,10 @@ class _Batch:
 class Importer:
     """Imports one file. All lines before ``next_line`` are done.
 
-    Without ``allows_slow_link``, each batch has the client's timeout. The exception is a file that is sent as a single
-    batch, because it cannot be divided to suit a slow link. The client's timeout then applies only to the checks that
-    the cluster still answers.
+    With ``allows_slow_link``, batches may get a long timeout. Otherwise each batch has the client's timeout.
+
+    A large file that is sent as a single batch gets the long timeout in either case, because it cannot be divided to
+    suit a slow link. The client's timeout then applies only to the liveness checks that are sent meanwhile.
     """
 
     def __init__(self, client: Client, *, keep: bool, first: int, allows_slow_link: bool = False) -> None:
@@ -253,10 +255,10 @@ class Importer:
         batch.answers = in_thread(lambda: self._ask_timed(batch))
 
     def _find_leader(self, batch: _Batch) -> None:
-        """Find the leader with a small transaction, so that the batch is not sent over a slow link to a follower.
+        """Make the client find the leader before it sends ``batch``, so that the batch crosses a slow link only once.
 
-        The transaction has the usual timeout. It only reads the batch's first key, which the token must allow anyway,
-        and asks for no values in the reply.
+        This is done with a small transaction that has the usual timeout, and asks for no values in the reply. It only
+        reads the batch's first key, for which the access token must have rights anyway.
         """
         probe = calls.sets_in_txn([{"cmd": "get", "key": batch.commands[0]["key"]}], _new_id())
         try:
@@ -268,8 +270,9 @@ class Importer:
             raise
 
     def _hedge_s(self, batch: _Batch) -> float:
-        """Return how long to wait for an answer before resending, because a frozen node is then likelier than a slow
-        link.
+        """Return how long to wait for the answer to ``batch`` before sending it again.
+
+        After that time, a frozen node is a more likely cause of the delay than a slow link.
         """
         hedge_s = self._in_flight_bytes() / SLOWEST_BYTES_PER_S
         if (last := self._last_confirmed) is not None:
@@ -310,11 +313,11 @@ class Importer:
         return self._run(batch, calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
-        """Send a batch in the way that costs the cluster least.
+        """Send a batch in the form that is cheapest for the cluster.
 
-        A sharded cluster gets a non-atomic batch, which needs no two-phase commit. An unsharded one gets a transaction
-        if possible, because that has a single idempotency id. An ordinary batch has an id for each set, and storing an
-        id costs as much as the set.
+        A sharded cluster gets a non-atomic batch, which needs no two-phase commit. An unsharded cluster gets a
+        transaction if possible, because a transaction needs only one idempotency id. An ordinary batch needs an id for
+        each set, and storing an id costs as much as the set itself.
         """
         if self._client._session.nodes.routes.is_sharded:
             return self._run(batch, calls.sets(batch.commands, _new_id(), atomic=False))

@@ -1,10 +1,10 @@
-"""Finds the cluster that ``dkv-harness up`` runs in the run directory, for a command that was given no ``--nodes``.
+"""Finds the local test cluster that ``dkv-harness up`` has started, for a command that was given no ``--nodes``.
 
-Only the directory's files are read, so the testbed need not be importable. Anything unexpected is treated as if there
-were no cluster.
+It only reads the files in the harness's run directory, so the harness need not be importable. If anything in them is
+unexpected, no cluster is found.
 
-A directory is used only while its cluster runs, and only if no other user can have written it. Otherwise a folder that
-was left in ``/tmp``, or came with a checkout, could send the user's token and values to any address.
+A run directory is used only while its cluster is running, and only if no other user can have written to it. Otherwise a
+folder that was left in ``/tmp``, or came with a checkout, could send the user's token and values to any address.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ import msgspec
 from dkv.client.kernel.nodes import parse_address
 
 ROSTER_BYTES_MAX = 1024 * 1024
-"""The size limit for the testbed's file that lists the nodes. With the maximum of 99 nodes, it has under a tenth of
-this.
+"""The size limit for the file in which the test harness lists its nodes.
+
+Even with the maximum of 99 nodes, the file is under a tenth of this size.
 """
 
 
@@ -33,7 +34,10 @@ class LocalCluster:
     token_file: str | None
     tls_ca: str | None
     has_default_ports: bool
-    """Whether the cluster was started without a port offset. Even then, its first node, n1, may have left since."""
+    """Whether the cluster was started without a port offset, so that its first node, n1, has the default address.
+
+    That does not guarantee that a node answers there, because n1 may have left the cluster since.
+    """
 
     @property
     def export(self) -> str:
@@ -76,7 +80,7 @@ def _is_own(path: Path) -> bool:
 
 
 def _is_held(lock: Path) -> bool:
-    """Whether a process holds this file lock. The testbed's parent process of the nodes holds it as long as it runs."""
+    """Whether some process holds a lock on this file. The test harness holds it for as long as its cluster runs."""
     import fcntl  # Imported late: Windows has none, and no testbed either.
 
     descriptor = os.open(lock, os.O_RDONLY | os.O_NONBLOCK)

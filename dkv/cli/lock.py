@@ -52,18 +52,23 @@ BY_TERMINAL: Final = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH})
 
 UPDATE_INTERVAL_S: Final = 0.25
 UPDATE_INTERVAL_SHARE: Final = 0.05
-"""How often the watchdog is told the lock's expiry: every ``UPDATE_INTERVAL_S``, or every ``UPDATE_INTERVAL_SHARE`` of
-the TTL if that is shorter.
+"""The interval at which the lock's expiry time is sent to the watchdog process that supervises the command.
+
+It is ``UPDATE_INTERVAL_S``, or the fraction ``UPDATE_INTERVAL_SHARE`` of the TTL if that is shorter.
 """
 
 NOT_EXECUTABLE = 126
 NOT_FOUND = 127
 BY_SIGNAL = 128
-"""The exit codes that a shell uses: ``NOT_EXECUTABLE``, ``NOT_FOUND``, and ``BY_SIGNAL`` plus a signal's number."""
+"""The exit codes that shells use for a command that did not exit normally.
+
+``NOT_EXECUTABLE`` and ``NOT_FOUND`` mean that it could not be started. A command that signal N has killed gets
+``BY_SIGNAL + N``.
+"""
 
 TOKEN = "DKV_LOCK_TOKEN"
 NAME = "DKV_LOCK_NAME"
-"""``TOKEN`` and ``NAME`` are the variables that are set in the command's environment."""
+"""The names of the environment variables that pass the lock's fencing token and name to the command."""
 
 
 @client_command(
@@ -116,7 +121,10 @@ def lock_command(
 
 @contextmanager
 def _advising_wait() -> Iterator[None]:
-    """Rewrite the advice in a ``Locked`` error, so that it names ``--wait`` instead of the Python client's argument."""
+    """Rewrite the message of a ``Locked`` error that the ``with`` block raises, to suit the command line.
+
+    The new message advises ``--wait``, instead of the Python client's argument.
+    """
     try:
         yield
     except Locked as error:
@@ -188,7 +196,10 @@ class Run:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """Start the watchdog. It starts before the lock is acquired, so that its start-up uses none of the TTL."""
+        """Run the watchdog process, which will supervise the command, for the duration of the ``with`` block.
+
+        It is started before the lock is acquired, so that its start-up uses none of the lock's TTL.
+        """
         if not self._command:
             yield
             return
@@ -251,7 +262,10 @@ class Run:
             self._endings.put(None)
 
     def end(self) -> None:
-        """Make the watchdog terminate whatever still runs, because the lock is lost or about to be released."""
+        """Make the watchdog process terminate the command and its descendants, if they are still running.
+
+        Called when the lock is lost or about to be released.
+        """
         self._endings.put(None)
         if self._channel is not None:
             with suppress(OSError):

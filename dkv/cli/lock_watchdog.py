@@ -30,12 +30,16 @@ import psutil
 
 KILL_AFTER_S: Final = 5.0
 KILL_AFTER_SHARE: Final = 0.25
-"""The time from SIGTERM to SIGKILL: ``KILL_AFTER_S``, or ``KILL_AFTER_SHARE`` of the TTL if that is shorter."""
+"""When a lock is about to expire, the job gets SIGTERM, and SIGKILL after this grace period.
+
+The period is ``KILL_AFTER_S``, or the fraction ``KILL_AFTER_SHARE`` of the TTL if that is shorter.
+"""
 
 MARGIN_S: Final = 0.5
 MARGIN_SHARE: Final = 0.1
-"""The time from SIGKILL to the lock's expiry: ``MARGIN_S``, or ``MARGIN_SHARE`` of the TTL if that is shorter. It
-allows for a machine that is slow to wake the watchdog.
+"""How long before the lock's expiry the job gets SIGKILL, in case the machine is slow to wake the watchdog.
+
+The margin is ``MARGIN_S``, or the fraction ``MARGIN_SHARE`` of the TTL if that is shorter.
 """
 
 POLL_INTERVAL_S: Final = 0.25

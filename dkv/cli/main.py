@@ -25,8 +25,8 @@ class _Program(CommandsByTask):
     def invoke(self, context: click.Context) -> Any:
         """Run a command, and turn Ctrl-C into a message and an exit code.
 
-        If a Ctrl-C reaches this method, the command has changed nothing. An interrupted write is caught earlier, and
-        reported as an unknown outcome.
+        This handles only interruptions of commands that have changed nothing. A Ctrl-C during a write is caught inside
+        the command, and reported as an unknown outcome.
         """
         try:
             return super().invoke(context)

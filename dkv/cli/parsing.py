@@ -1,7 +1,9 @@
-"""Distinguishes the options of ``dkv`` from arguments that begin with a dash: keys, values, and another program's
-flags.
+"""Tells the options of ``dkv`` from arguments that merely begin with a dash.
 
-Invariant: a command never prints its help and exits with 0 if ``-h`` may have been meant as one of several arguments.
+Such arguments can be keys, values, or the flags of another program.
+
+Invariant: if ``-h`` may have been meant as data, as in ``dkv set key -h``, the command fails. Printing the help and
+exiting with 0 would make a script believe that the command has succeeded.
 """
 
 from __future__ import annotations
@@ -26,8 +28,9 @@ class TakesData(click.Command):
         return super().parse_args(context, args)
 
     def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
-        """Whether ``-h`` may have been meant as an argument, because some arguments were given and another is
-        missing.
+        """Whether ``-h`` may have been meant as a key or a value, as in ``dkv set key -h``.
+
+        That is assumed if some positional arguments were given, but not all.
         """
         arguments = [values.get(each.name or "") for each in self.params if isinstance(each, click.Argument)]
         are_given = [isinstance(value, str | tuple) and value != () for value in arguments]
@@ -55,11 +58,12 @@ class TakesNegativeNumbers(TakesData):
 
 
 class RunsCommand(TakesData):
-    """A command whose arguments are a name and another program's command line.
+    """A command that takes a name followed by another program's command line, as ``dkv lock`` does.
 
-    The other program gets all of its arguments, or is not run. An option after the program's name could be meant for
-    dkv or for the program, so it requires ``--``. The ``--`` may come before the program's name or right after it. A
-    later ``--`` may belong to the program itself, as in ``git log -- file``.
+    An option after the program's name is ambiguous, since it could be meant for dkv or for the program. So such an
+    option is an error unless ``--`` comes before the program's name or right after it. A later ``--`` does not count,
+    because it may belong to the program, as in ``git log -- file``. So the program is never run with some of its
+    arguments missing.
     """
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
@@ -104,14 +108,18 @@ class RunsCommand(TakesData):
         return {name for option in options if option.is_flag == are_flags for name in option.opts}
 
     def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
-        """Whether ``-h`` may have been meant as the name. After the name it asks for help, since no program is called
-        ``-h``.
+        """Whether ``-h`` comes before the first positional argument, and so may have been meant as the lock's name.
+
+        After that argument, ``-h`` can only be a request for help, since no program is called ``-h``.
         """
         name = values.get("name")
         return isinstance(name, str) and not {"-h", "--help"}.isdisjoint(args[: args.index(name)])
 
     def _start_of_command(self, args: list[str]) -> int:
-        """Return the index of the second positional argument, or the length of ``args`` if ``--`` comes before it."""
+        """Return the index in ``args`` at which the other program's command line begins.
+
+        That is the second positional argument. If ``--`` comes before it, the result is ``len(args)``.
+        """
         with_value = self._option_names(are_flags=False)
         has_name = False
         words = enumerate(args)

@@ -47,7 +47,8 @@ class Removal:
     def run(self, request: Callable[[float], Any], success: Any) -> Any:
         """Call ``request(timeout_s)`` until it succeeds, and return its reply. Raises ``DkvError``.
 
-        If an attempt timed out but did remove the node, the value ``success`` is returned instead.
+        An attempt may time out and still remove the node. There is then no reply, so the argument ``success`` is
+        returned in its place.
         """
         timeout_s = self._deadline.timeout_s
         began_at = time.monotonic()

@@ -1,7 +1,8 @@
-"""Lets a request of an import or export take long, and still notices a cluster that hangs or has lost its majority.
+"""Lets a request of an import or export take a long time, while still detecting a cluster that has stopped working.
 
-The client cannot see the progress of a transfer beyond a proxy, or between nodes. So such a request gets a long timeout
-and a thread of its own. While it is late, small requests check that the cluster still answers.
+A slow transfer can look like a hang, because the client cannot see its progress behind a proxy or between nodes. So
+such a request gets a long timeout and a thread of its own. While it is unanswered, small requests check that the
+cluster still answers and has a majority.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
 from dkv.runtime.daemon_thread import in_thread
 
 SLOW_TIMEOUT_S: Final = 120.0
-"""The timeout of an import's batch or an export's page, as long as the cluster still answers checks.
+"""The long timeout for one batch of an import or one page of an export.
 
-One attempt gets half of it, which is the maximum timeout that a node accepts.
+The request is given up sooner if the cluster stops answering liveness checks. One attempt gets half of this time, and
+that half is the maximum timeout that a node accepts.
 """
 
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
-"""The interval and timeout of the liveness checks that are sent while a request is late.
+"""The interval and timeout of the liveness checks that are sent while a slow request is unanswered.
 
-Together they detect a hung cluster within a command's usual timeout.
+They add up to a command's default timeout, so a hung cluster is detected as quickly as by any other command.
 """
 
 ELECTION_POLL_S: Final = 0.2
@@ -104,8 +106,9 @@ def wait_while_alive(
 ) -> None:
     """Wait until ``request`` has ended, and check meanwhile that the cluster still answers.
 
-    Each check has the timeout ``timeout_s``. If a check fails, its error is raised. The error is ignored if a transfer
-    made progress during the check, since the check may have waited behind that transfer.
+    Each check has the timeout ``timeout_s``. If a check fails, its error is raised. But a failed check is ignored if
+    the client was transferring data at the time, since the check may just have been stuck behind that data on a slow
+    link.
     """
     while wait([request], CHECK_INTERVAL_S).not_done:
         error, has_progress = _check_beside_transfer(client, node, timeout_s)
@@ -118,9 +121,10 @@ def wait_while_alive(
 
 
 def _check_link_to_leader(client: Client) -> None:
-    """Mark the leader as unreachable if it does not answer, so that the open writes are resent through a follower.
+    """Check that this client can reach the leader, and otherwise mark the leader as unreachable.
 
-    Waiting for the writes' own timeout would take half a minute.
+    The client then resends its unanswered writes through a follower. Without this check, it would do so only when they
+    time out after half a minute.
     """
     leader = client._run(calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
     try:
@@ -131,7 +135,10 @@ def _check_link_to_leader(client: Client) -> None:
 
 
 def _check_beside_transfer(client: Client, node: str | None, timeout_s: float) -> tuple[DkvError | None, bool]:
-    """Return the result of ``check_alive``, and whether a transfer made progress meanwhile."""
+    """Check that the cluster still answers (``check_alive``), while other requests may be transferring data.
+
+    Returns the check's error or None, and whether one of those requests made progress during the check.
+    """
     before = _transferred_bytes(client)
     check = in_thread(lambda: check_alive(client, node, timeout_s))
     has_progress = False
@@ -145,8 +152,9 @@ def _check_beside_transfer(client: Client, node: str | None, timeout_s: float) -
 
 
 def _transferred_bytes(client: Client) -> dict[tuple[Connection, int], int]:
-    """Return the bytes transferred on each open request's connection, keyed by the connection and its request count.
+    """Return how many bytes each connection with an open request has transferred so far.
 
-    A retry thus gets a new key, so that its bytes do not count as progress.
+    The keys are pairs of a connection and the number of requests that it has carried. So a retry gets a new key, and
+    its bytes are not mistaken for progress of the original request.
     """
     return {(each, each.request_count): each.transferred_bytes() for each in client._pool.busy_connections()}

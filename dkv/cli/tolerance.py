@@ -1,11 +1,12 @@
 """Reports how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv shards``.
 
-The number holds for any choice of nodes: each Raft group keeps a majority whose members all reach each other. It is not
-enough that one member reaches the rest, because that member cannot be elected if its log is behind.
+The number is for the worst case. Whichever nodes fail, each Raft group must keep a majority whose members all reach
+each other. It is not enough that one member reaches the rest, because that member cannot be elected if its log is
+behind.
 
-``docs/deploy/roll-out.sh`` parses the message, in its earlier wordings too. The script evicts a node that is named
-between "does not reach" and the first ", and". It also evicts a node if the message begins by saying that this node is
-"falling behind".
+Take care when rewording the message: ``docs/deploy/roll-out.sh`` parses it, and also the messages of earlier versions.
+The script evicts a node that is named between "does not reach" and the first ", and". It also evicts a node if the
+message begins by saying that this node is "falling behind".
 """
 
 from __future__ import annotations
@@ -22,14 +23,12 @@ Link = tuple[str, str]
 
 
 class _Faults(NamedTuple):
-    """The failures among the voters, as far as the node that was queried can tell."""
+    """The failed voters and the broken links between voters, as seen by the node that the command has queried."""
 
     down: set[str]
     """The voters that the queried node cannot reach, and for which nothing shows that they are running."""
     unreported: set[str]
-    """The voters that are not ``down``, but whose report has not arrived, so that the state of their links is
-    unknown.
-    """
+    """The voters that are running, but did not answer the request for their status. Their links' state is unknown."""
     cuts: set[Link]
     """The links between running voters that are down in either direction."""
 
@@ -62,8 +61,10 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
 
 
 def _voters(group: Mapping[str, Any]) -> list[str]:
-    """Return a Raft group's voters as its leader reports them, or else the voters before any change that is in
-    progress.
+    """Return a Raft group's voters, as reported by its leader.
+
+    Without such a report, they are derived from the shard table. A membership change that is in progress is then
+    treated as not yet made.
     """
     staying = [node for node in group["replicas"] if node not in group.get("adding", ())]
     return group.get("voters") or [*staying, *group.get("removing", ())]
@@ -84,9 +85,10 @@ def _faults(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> _Faults:
 
 
 def _spare(majority: int, alive: set[str], doubtful: set[str], cuts: set[Link]) -> int:
-    """Return how many of a Raft group's ``alive`` voters may still fail, or -1 if none of them reaches a majority.
+    """Return how many more of a Raft group's ``alive`` voters may fail, or -1 if it has no majority even now.
 
-    The ``doubtful`` voters do not count as spare. But they may still vote, so they never cause the result -1.
+    ``cuts`` are the broken links between voters. ``doubtful`` are the alive voters that cannot be relied on. They are
+    not counted when computing how many may fail, but they are counted when deciding whether there is a majority now.
     """
     cut_counts = _cut_counts(alive, cuts)
     if all(len(alive) - cut_counts[node] < majority for node in alive):

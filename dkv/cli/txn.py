@@ -30,8 +30,10 @@ _WORD: Final = re.compile(
         ) (?= [ \t\r\n] | \Z )""",
     re.VERBOSE | re.DOTALL,
 )
-"""Matches a word whose quotes and backslashes can only be meant as quoting. Other words are refused: a shell would drop
-their quotes and backslashes too, but the user may mean those as part of the value.
+"""Matches one word of a condition or command, if its quotes and backslashes are clearly meant as quoting.
+
+A word that does not match is refused as ambiguous. A shell would drop its quotes and backslashes, but the user may have
+meant them as part of the value.
 """
 
 

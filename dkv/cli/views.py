@@ -29,10 +29,11 @@ THREADS_MAX: Final = 32
 
 
 def rank(status: Mapping[str, Any]) -> tuple[bool, bool, int, bool]:
-    """Return a sort key for a ``/status`` reply, by which the most up-to-date node sorts last.
+    """Return a sort key for a ``/status`` reply. The node with the most up-to-date view has the greatest key.
 
-    A deposed leader sorts earlier because its term is older. A restored node that yields to another cluster
-    (``yields_to``) sorts earlier too: it leads only its own cluster, which serves nothing.
+    Claiming to be the leader is not enough to rank high. A deposed leader ranks low because its term is older. A
+    restored node that has stopped serving in favour of another cluster (``yields_to``) ranks low too, although it leads
+    its own cluster.
     """
     serves = bool(status) and not status.get("restore", {}).get("yields_to")
     return serves, bool(status.get("leader")), status.get("term", 0), status.get("role") == "leader"

@@ -119,7 +119,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
 
 
 def _when_reader_leaves(tell: Callable[[], None]) -> None:
-    """Call ``tell`` when the reader of standard output closes the pipe, as ``| head`` does.
+    """Call the callback ``tell`` as soon as the pipe on standard output is closed, as by ``| head``.
 
     Without this, the command would notice only at its next write, which might be a day later.
     """

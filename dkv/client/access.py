@@ -45,15 +45,16 @@ class Access:
         self.headers = arguments.credentials(token)
 
     def replaceable_token(self) -> str | None:
-        """Return the token if it came from a file, and so may be replaced by rereading the file. Otherwise
-        return None.
+        """Return the access token if it was read from a file, and otherwise None.
+
+        Only a token from a file can change later, when the file is read again.
         """
         return self.token if isinstance(self.token, FileToken) else None
 
     def after_refusal(self, refused: Mapping[str, str]) -> Mapping[str, str] | None:
-        """Reread the token file after a request with the headers ``refused`` was rejected.
+        """Reread the token file after a node has rejected the access token in the request headers ``refused``.
 
-        Return the headers of the current token if it differs from the rejected one, and otherwise None.
+        If the client now has a different token, return the headers that carry it. Otherwise return None.
         """
         if isinstance(self.token, FileToken) and os.path.isfile(self.token.path):  # Reading a pipe again would block.
             with suppress(OSError, ValueError):  # The file is being written. The next refusal reads it again.

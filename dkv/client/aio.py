@@ -131,11 +131,13 @@ class AsyncClient(Configured):
     ) -> AsyncScan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
-        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
-        and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
-        scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
+        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page is consistent in
+        itself, and is at least as new as the first page. With ``snapshot``, all pages come from the same state. One
+        node keeps that snapshot for the scan, and ``Compacted`` is raised if the node has dropped it. To follow later
+        changes without a gap, start a watch from the scan's ``token``.
 
-        With ``delimiter``, keys that have it after the prefix are left out, and the scan's ``folders`` stand for them.
+        ``delimiter`` lists keys like a directory. With "/" and the prefix "a/", the key "a/b/c" is left out, and "a/b/"
+        appears in the scan's ``folders`` instead.
         """
         return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of, delimiter=delimiter))
 
@@ -149,7 +151,10 @@ class AsyncClient(Configured):
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
     ) -> AsyncScan[str]:
-        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, the folders are yielded too."""
+        """Iterate over keys as ``scan`` does, without their values.
+
+        With ``delimiter``, the common prefixes (*folders*), such as "a/b/", are yielded among the keys.
+        """
         return self._scan(
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
@@ -203,7 +208,9 @@ class AsyncClient(Configured):
         max: int | None = None,
         idempotent: bool | None = None,
     ) -> int:
-        """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
+        """Add ``by`` to the integer that the key holds, and return the sum.
+
+        A missing key counts as 0, and is created with the time to live ``ttl``.
 
         Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` if the key's
         value is not an integer. In both cases nothing is changed.
@@ -261,10 +268,11 @@ class AsyncClient(Configured):
         return self._watch(prefix, token, key, timeout_s)
 
     def mirror(self, prefix: str = "") -> AsyncMirror:
-        """Return a read-only mapping of the keys that begin with ``prefix``, which follows them while a block runs.
+        """Return a read-only mapping of the keys that begin with ``prefix``, which stays up to date in the background.
 
-        It is loaded when the block begins, and never shows a part of a batch or transaction. In a sharded cluster that
-        holds within one ``{tag}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
+        Use it with ``async with``: it is loaded when the block begins, and is updated until the block ends. It never
+        shows only a part of a batch or transaction. In a sharded cluster, that is guaranteed only among keys with the
+        same hash tag, such as ``{user1}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
 
         >>> async with client.mirror("config/") as config:  # doctest: +SKIP
         ...     print(config.get("config/colour"))
@@ -305,12 +313,16 @@ class AsyncClient(Configured):
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: OnLost | None = None
     ) -> AsyncEphemeral:
-        """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+        """Return a context manager for a key that exists only while its ``async with`` block runs.
+
+        Example: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
-        process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
-        write the key is left alone, ``is_lost`` becomes true, and ``on_lost`` is called in the event loop. It may be a
-        coroutine function.
+        process dies, the key expires after ``ttl`` seconds.
+
+        To change the value, call ``set`` on the context manager. If the key is written in any other way, it is no
+        longer renewed or deleted, ``is_lost`` becomes true, and ``on_lost`` is called in the event loop. ``on_lost``
+        may be a coroutine function.
         """
         return AsyncEphemeral(
             key,
@@ -435,9 +447,10 @@ class AsyncClient(Configured):
 
     @property
     def process(self) -> int:
-        """The process number under which calls are recorded in ``history``.
+        """The Jepsen process number under which this client's calls are recorded in ``history``.
 
-        After a call with an unknown outcome (an ``info`` event), Jepsen's rule is to continue under a new number.
+        Jepsen requires a client to continue under a new number after a call with an unknown outcome (an ``info``
+        event).
         """
         return self._session.process
 
@@ -504,9 +517,9 @@ class AsyncClient(Configured):
         return client
 
     def _hear_members(self, reply: Reply) -> None:
-        """Update the known members from a list that the background renewals have fetched.
+        """Update this client's list of nodes from a ``/nodes`` reply that its background renewal threads have received.
 
-        Renewals may be this client's only calls for days.
+        A client that only holds a lock may make no other call for days, and would otherwise not learn of new members.
         """
         session = self._session
         with self._lock:
@@ -564,10 +577,10 @@ class AsyncClient(Configured):
             return done.value
 
     async def _run_large(self, key: object, build: Callable[[], Call[T]]) -> T:
-        """Wait for admission to the queue of large calls, and only then build the call and run it.
+        """Wait until the client admits another large call, and only then build the request with ``build`` and run it.
 
-        Building hundreds of large calls at once would block the event loop for seconds, and the calls in flight would
-        time out meanwhile.
+        Building hundreds of large requests at once would block the event loop for seconds, and the calls in flight
+        would time out meanwhile.
         """
         session = self._session
         resources = await self._resources()

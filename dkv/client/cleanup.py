@@ -34,7 +34,10 @@ def detach(work: Callable[[], None]) -> None:
 
 
 async def detach_and_wait(work: Callable[[], None]) -> None:
-    """Like ``detach``, but wait until ``work`` is done. Another cancellation ends the wait, but not the work."""
+    """Run the blocking ``work`` in a thread, and wait until it is done.
+
+    If the waiting task is cancelled, the wait ends but the work continues.
+    """
     import asyncio  # Imported here to keep the blocking client's import fast.
 
     loop = asyncio.get_running_loop()

@@ -17,15 +17,16 @@ from dkv.client.session import Session
 
 
 class Forkable(ABC):
-    """Holds a client's ``Session``, and the lock that serialises its use by several threads.
+    """The base of both clients that makes them safe across threads, signal handlers and ``fork``.
 
-    The lock is reentrant, because a signal handler may make a call in the thread that holds it. So the state that calls
-    share must be valid between any two statements that change it. Except for ``Session.index``, all of that state is
-    only a hint (such as the leader's address), so a lost update costs at most an extra request.
+    It holds the client's ``Session``, and the lock that guards it. The lock is reentrant, because a signal handler may
+    make a call in the thread that holds it. So the shared state must be valid between any two statements that change
+    it. Except for ``Session.index``, all of that state is only a hint (such as the leader's address), so a lost update
+    costs at most an extra request.
 
-    The lock is the interpreter's native lock, even under gevent, whose lock would cost a twentieth of a call's time.
-    That is safe because greenlets switch only where one of them waits. The only code that can wait under this lock is a
-    logging handler, and the shared state is valid at that point too.
+    The lock is the interpreter's native lock, even under gevent, because gevent's lock would cost a twentieth of a
+    call's time. That is safe because greenlets switch only when one of them waits. The only code that can wait under
+    this lock is a logging handler, and the shared state is valid at that point too.
     """
 
     def __init__(self, session: Session) -> None:

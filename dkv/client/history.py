@@ -35,14 +35,15 @@ _OK = EventType.OK
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """The invocation or the end of one call.
+    """The invocation or the end of one call, as recorded in a Jepsen-style history.
 
-    - ``f``: get, set, delete, incr, batch or txn.
-    - ``value``: what is written. In the ``ok`` of a get it is what was read (None: no such key), in that of a
-      delete whether the key was there, and in that of an incr the sum.
-    - ``revision``: the key's, on ``ok``; 0 if it has none or it is unknown.
-    - ``node``: ``host:port`` of the node that answered or failed last. ``error``: the error's code.
-    - ``time_s``: by the client's clock.
+    - ``f``: the operation: get, set, delete, incr, batch or txn.
+    - ``value``: the value that is written. In an ``ok`` event it can be the result instead: the value that a get has
+      read (None for a missing key), whether a delete found the key, or the new sum of an incr.
+    - ``revision``: in an ``ok`` event, the key's revision. It is 0 if the key has none or it is unknown.
+    - ``node``: ``host:port`` of the last node that answered or failed.
+    - ``error``: the error's code.
+    - ``time_s``: the event's time on the client's clock.
     """
 
     process: int

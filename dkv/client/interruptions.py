@@ -36,11 +36,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def raise_if_interruption(error: BaseException) -> None:
-    """Raise ``error`` again if it comes from a signal handler.
+    """Re-raise ``error`` if a signal handler raised it, so that it is not mistaken for a network error.
 
-    The type is not enough to tell: an alarm's handler often raises ``TimeoutError``, as sockets do. But Python calls
-    ``handler(number, frame)`` as if from ``frame``. So the traceback of a handler's exception has a function that got
-    its own caller's frame as an argument.
+    The exception's type does not show that: an alarm's handler often raises ``TimeoutError``, as sockets do. So the
+    traceback is inspected. Python calls a handler as ``handler(number, frame)``, where ``frame`` is the interrupted
+    frame, which also appears as the handler's caller. A handler is thus recognised as a function that got its own
+    caller's frame as an argument.
     """
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     for caller, called in pairwise(frames):
@@ -59,9 +60,9 @@ def _arguments_of(frame: FrameType) -> list[object]:
 def start_thread(thread: threading.Thread) -> None:
     """Start ``thread``. Raises ``RuntimeError`` if the interpreter is ending, or the system has no thread left.
 
-    ``Thread.start`` waits on a condition. If a signal handler raises an exception during that wait, a lock can be
-    released twice, which raises ``RuntimeError`` too. In that case this function raises the handler's exception
-    instead.
+    This also works around a flaw of ``Thread.start``. If a signal handler raises an exception while that method waits
+    for the thread, it can release a lock twice, and raises a misleading ``RuntimeError``. This function then raises the
+    handler's exception instead.
     """
     handled_before = sys.exception()
     try:
@@ -73,13 +74,13 @@ def start_thread(thread: threading.Thread) -> None:
 
 
 def unwrapped(error: BaseException) -> BaseException:
-    """Return the exception of a signal handler that httptools has wrapped in ``error``.
+    """Return the exception that a signal handler raised during parsing, and that httptools has wrapped in ``error``.
 
     Call this outside the ``except`` clause.
 
-    If the program is already handling another exception, Python overwrites the link from ``error`` to the handler's
-    exception. In that case the result is a ``KeyboardInterrupt`` if only Ctrl-C has a handler, and otherwise ``error``
-    itself.
+    The original exception is normally ``error.__context__``. But Python overwrites that attribute if the program is
+    already handling another exception. This function then guesses: it returns a ``KeyboardInterrupt`` if Ctrl-C is the
+    only signal with a handler, and otherwise ``error`` itself.
     """
     if error.__context__ is not None and error.__context__ is not sys.exception():
         return error.__context__
@@ -92,9 +93,11 @@ def unwrapped(error: BaseException) -> BaseException:
 # The end of a block
 
 _looked_up = threading.local()
-"""Records each thread's most recent lookup of an ``__exit__`` that is decorated with ``guarded_exit``.
+"""Passes information from a ``with`` statement's lookup of ``__exit__`` to the ``__enter__`` call that follows.
 
-The attribute ``exit`` holds the location of the lookup, and a weak reference to its sentinel (see ``_GuardedExit``).
+Only ``__exit__`` methods that are decorated with ``guarded_exit`` use it. In each thread, the attribute ``exit``
+describes the most recent lookup: where it happened, and a weak reference that dies when the statement ends (see
+``_GuardedExit``).
 """
 
 
@@ -109,14 +112,14 @@ def _place(manager: object, frame: FrameType | None) -> object:
 
 
 class _GuardedExit:
-    """A descriptor that binds ``__exit__`` anew for each ``with`` statement, and attaches a *sentinel* object to it.
+    """A descriptor for ``__exit__`` that makes it possible to detect when a ``with`` statement has ended.
 
-    Only the bound method refers to the sentinel, so a weak reference to the sentinel shows when the statement has
-    ended.
+    For each statement, it creates a new bound method and attaches a *sentinel* object to it. Nothing else refers to the
+    sentinel, so a weak reference to it dies when the statement ends and drops the method.
 
-    The sentinel is a code object, because the cycle collector does not track code objects. The collector clears weak
-    references to tracked objects before it closes a generator, so a ``with`` block in that generator would continue
-    without its lock.
+    The sentinel is a code object, because the cycle collector does not track those. With a tracked object, the weak
+    reference could die too early: the collector clears such references before it closes a generator, so a ``with``
+    block in that generator would continue without its lock.
     """
 
     def __init__(self, method: Callable[..., Any]) -> None:
@@ -139,11 +142,13 @@ def guarded_exit(method: F) -> F:
 
 
 def guard_block(manager: object, clean_up: Callable[[], None]) -> object:
-    """Return a guard that calls ``clean_up`` when the ``with`` statement that is now entering ``manager`` ends.
+    """Arrange for ``clean_up`` to run if the ``__exit__`` of ``manager`` is interrupted, as by Ctrl-C.
 
-    This function must be called directly by ``__enter__``. ``__exit__`` drops the guard when its own work is done, so
-    ``clean_up`` runs only if ``__exit__`` was interrupted. Without a ``with`` statement, as under an ``ExitStack``, the
-    result is None.
+    ``__enter__`` must call this function directly, and keep the returned *guard*. If the guard still exists when the
+    ``with`` statement ends, it calls ``clean_up``. ``__exit__`` drops the guard once it has done its work, so normally
+    ``clean_up`` does not run.
+
+    Returns None if ``manager`` is not entered by a ``with`` statement, but for example by an ``ExitStack``.
     """
     enter_frame = sys._getframe(1)
     users_frame = enter_frame.f_back

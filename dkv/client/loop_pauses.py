@@ -1,4 +1,7 @@
-"""Measures for how long an event loop is blocked while calls are open, so that no node is blamed for that time."""
+"""Measures for how long the client's event loop is blocked while calls are open.
+
+A timeout that is caused by such a pause must not be blamed on a node.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,9 @@ class LoopPauses:
         self._calls -= 1
 
     def total_s(self) -> float:
-        """Return the length of all pauses so far, including one that is not over."""
+        """Return the total time for which the event loop has been blocked so far, including a block that is still going
+        on.
+        """
         late_s = time.monotonic() - self._due_at
         return self._past_s + late_s if late_s >= PAUSE_S_MIN else self._past_s
 

@@ -22,14 +22,21 @@ from dkv.client.transport.stream_aio import Stream
 
 
 class LoopResources:
-    """The connections, queues and waits of one event loop. The generator ``end`` closes them when the loop ends."""
+    """An ``AsyncClient``'s connections, queues and open waits in one event loop.
+
+    They are closed automatically when the loop ends, by the async generator ``end``.
+    """
 
     def __init__(self, tls: ssl.SSLContext | None, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._arrivals: list[tuple[Ticket, asyncio.Future[None]]] = []
-        """The calls that have begun to wait for admission in this pass of the loop."""
+        """The calls that were queued by the client's concurrency limit during the current pass of the event loop."""
         self._sleepers: dict[Ticket, set[asyncio.Future[None]]] = {}
-        """For each call that waits for admission, the pool's set of futures that are woken at the call's deadline."""
+        """For each call that the client's concurrency limit has queued, the timer set that holds its wake-up future.
+
+        The set comes from ``Pool.wake_after``, and fires at the call's deadline. Removing the future from it cancels
+        that timeout.
+        """
         self.pauses = LoopPauses()
         self._sockets: WeakSet[socket.socket] = WeakSet()
         self._streams: WeakSet[Stream] = WeakSet()
@@ -42,7 +49,7 @@ class LoopResources:
         self.end = self._closing_with_the_loop()
 
     async def sleep(self, seconds: float) -> None:
-        """Sleep between two requests of a wait for a key or a lock.
+        """Sleep between two polls for a key or a lock.
 
         If very many such sleeps end at once, they are woken over several passes of the event loop.
         """
@@ -51,10 +58,11 @@ class LoopResources:
         await woken
 
     async def wait_for_admission(self, queue: Queue, timeout_s: float) -> float:
-        """Wait until a call is admitted, and return its deadline. Raises ``Timeout``.
+        """Wait until the client's concurrency limit lets a call start, and return the call's deadline. Raises
+        ``Timeout``.
 
-        The timeout counts from the loop's next pass. A large ``gather`` starts all its calls in one pass, which may
-        take seconds in which nothing is sent.
+        The timeout starts only in the event loop's next pass. A large ``gather`` starts all its calls in one pass. That
+        pass may take seconds, during which nothing can be sent.
         """
         loop = asyncio.get_running_loop()
         admitted: asyncio.Future[None] = loop.create_future()
@@ -88,9 +96,9 @@ class LoopResources:
         return stream
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
-        """Close the connections when the loop ends.
+        """An async generator whose only purpose is to close the connections when the event loop ends.
 
-        This is an async generator because ``asyncio.run`` finalises all started ones before it closes the loop.
+        This works because ``asyncio.run`` finalises all started async generators before it closes the loop.
         """
         try:
             yield
@@ -99,7 +107,10 @@ class LoopResources:
                 await self._close()
 
     async def _close(self) -> None:
-        """Close the pool and the watches. Both close their sockets first, so a cancellation leaves none open."""
+        """Close the connection pool and the watches.
+
+        Both close their sockets before they await anything, so no socket stays open if this method is cancelled.
+        """
         for task in self.probes:
             if not task.get_loop().is_closed():
                 task.cancel()

@@ -1,7 +1,8 @@
-"""Locks that an interruption, such as Ctrl-C, cannot leave locked at the start of a ``with`` statement.
+"""A wrapper for thread locks, so that Ctrl-C at the start of a ``with`` statement cannot leave them locked.
 
-Python 3.14 runs signal handlers after a built-in ``__enter__`` has returned, and then does not call ``__exit__``. It
-runs none after an ``__enter__`` that is written in Python.
+Python 3.14 may run a signal handler just after a built-in ``__enter__`` has returned. If the handler raises,
+``__exit__`` is not called. There is no such gap after an ``__enter__`` that is written in Python, so the wrapper
+provides one.
 """
 
 from __future__ import annotations
@@ -30,11 +31,15 @@ class _Mutex:
             raise
 
     __exit__ = property(attrgetter("_lock.__exit__"))
-    """The wrapped lock's built-in ``__exit__``. A wrapper written in Python could be interrupted before its
-    first line.
+    """Exposes the wrapped lock's built-in ``__exit__`` directly.
+
+    An ``__exit__`` written in Python could be interrupted by Ctrl-C before its first line, which would leave the lock
+    held.
     """
 
 
 def interruptible(lock: L) -> L:
-    """Return a ``threading.Lock`` or ``RLock`` in a form that is safe in a ``with`` statement."""
+    """Wrap a ``threading.Lock`` or ``RLock`` if necessary, so that Ctrl-C in a ``with`` statement cannot leave it
+    locked.
+    """
     return cast(L, _Mutex(lock)) if sys.version_info >= (3, 14) else lock

@@ -1,4 +1,7 @@
-"""Counts a client's open waits, slows them down if they are many, and ends them when the client is closed."""
+"""Counts a client's open waits for keys and locks, and ends them when the client is closed.
+
+If there are many waits, it makes each of them poll less often.
+"""
 
 from __future__ import annotations
 
@@ -13,27 +16,28 @@ from dkv.errors import ClientClosed
 KEY_POLL_S_MIN: Final = 5.0
 KEY_POLL_S_MAX: Final = 30.0
 KEY_POLLS_PER_S: Final = 200
-"""The target rate of one client's long polls for keys, and the limits for the length of a poll.
+"""The bounds for the length of one long poll for a key, and the target rate of such polls for a whole client.
 
-Polls are normally short, because a paused node delays the answer for the length of a poll. A client with many waits
-makes its polls longer, so that it sends about ``KEY_POLLS_PER_S``. A poll stays below the 60 s after which proxies
-commonly give up.
+Polls are normally short, because the client notices a frozen node only when a poll ends. A client with many waits makes
+its polls longer, so that it sends only about ``KEY_POLLS_PER_S``. The maximum length is below the 60 s after which
+proxies commonly give up.
 """
 
 WAKES_PER_S: Final = 2000
 SLEEP_S_MAX: Final = 2.0
-"""``WAKES_PER_S`` limits how often all waits of a client together wake to retry or to look for a new leader.
+"""Limits on how often a client's waiting calls wake up, to retry or to look for a new leader.
 
-That keeps their cost to a tenth of a core at most. No wake-up is delayed by more than ``SLEEP_S_MAX``, so that a waiter
-for a lock reaches a new leader while its position in the queue is still reserved.
+All of them together wake about ``WAKES_PER_S`` times a second at most, which costs at most a tenth of a core. But this
+limit never stretches a sleep beyond ``SLEEP_S_MAX``. So a waiter for a lock reaches a new leader while its position in
+the lock's queue is still reserved.
 """
 
 
 class Waits:
     """The open waits for keys and locks of one client, or of one event loop of a client.
 
-    When the client is closed, it calls ``close`` on this object, and creates a new object for later waits. That needs
-    no lock, so any thread or signal handler may close the client.
+    ``Client.close`` calls ``close`` on this object to end these waits, and creates a new ``Waits`` for later ones. That
+    needs no lock, so any thread or signal handler may close the client.
     """
 
     def __init__(self) -> None:
@@ -41,8 +45,9 @@ class Waits:
         self.is_closed = False
         self._wakers: set[Callable[[], None]] = set()
         self.leaving = Backlog()
-        """The background clean-ups that remove this client's waiters from the locks' queues after the client was
-        closed.
+        """The background work that cancels this client's requests for locks after the client was closed.
+
+        It removes the client from each lock's queue of waiters in the cluster.
         """
 
     def close(self) -> None:
@@ -52,7 +57,11 @@ class Waits:
 
     @contextmanager
     def waking(self, wake: Callable[[], None]) -> Iterator[None]:
-        """Call ``wake`` if ``close`` is called during the ``with`` block. The block then raises ``ClientClosed``."""
+        """A context manager for a wait that must end if the client is closed.
+
+        If that happens inside the ``with`` block, ``wake`` is called to end the wait, and ``ClientClosed`` is raised
+        when the block is left.
+        """
         self._wakers.add(wake)
         try:
             self.check()

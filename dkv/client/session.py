@@ -44,18 +44,21 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROCESSES_MAX = 1_000_000
-"""The upper limit for the process numbers under which calls are recorded in a history.
+"""The range of the Jepsen process numbers that clients in one OS process can use in a recorded history.
 
-A forked child's process number is its pid times this, plus the number that it inherited.
+To stay unique, a client in a forked child uses ``pid * PROCESSES_MAX`` plus the number that it inherited.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A key's value and revision. Pass the revision as ``cas``; revisions of different keys cannot be compared.
+    """A key's value and revision.
 
-    The other fields are set only if the get asked for ``meta``. ``created`` is the revision since which the key has had
-    a value without a break. ``ttl`` is the seconds that it has left, or None if it never expires.
+    The revision can be passed as ``cas``. Revisions of different keys cannot be compared.
+
+    The other fields are set only if the get asked for ``meta``. ``created`` is the revision at which the key was
+    created; it changes if the key is deleted and set again. ``ttl`` is the seconds until the key expires, or None if it
+    never does.
     """
 
     value: Value
@@ -65,8 +68,9 @@ class Row:
 
 
 def process_in(pid: int, process: int) -> int:
-    """Return the history's process number for a client that had the number ``process``, and was copied into the process
-    ``pid``.
+    """Return a new Jepsen process number for a client that was forked or unpickled into the OS process ``pid``.
+
+    ``process`` is the client's previous number. The copy needs a different one, so that a history tells the two apart.
     """
     return pid * PROCESSES_MAX + process % PROCESSES_MAX
 
@@ -125,15 +129,13 @@ class Session:
         self._rng = rng
         self._releases: dict[int, ReleaseQueue] = {}
         self._releases_in_threads: dict[int, ReleaseQueue] = {}
-        """The release queues, by Raft group, of the blocking helper clients that run in threads on behalf of this
-        client.
+        """The queues that limit concurrent releases of locks and ephemeral keys in background threads, by Raft group.
 
-        They are separate from this client's own queues, because the threads must not wait for a busy event loop.
+        They are used by the blocking helper clients that work for this client. They are separate from this client's own
+        queues, because the threads must not wait for a busy event loop.
         """
         self._owner_nodes: Nodes | None = None
-        """If this is a helper client that runs in a thread, the ``Nodes`` of the client that it works for. Otherwise
-        None.
-        """
+        """If this client is a background helper of another client, that other client's known nodes. Otherwise None."""
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
@@ -145,11 +147,11 @@ class Session:
         self.process = process_in(pid, self.process)
 
     def share_access(self, other: Session) -> None:
-        """Make this session a helper that works on behalf of ``other``. Call this before the first request.
+        """Link this session to ``other``, for a helper client that does background work for the client of ``other``.
 
-        The two sessions share the access token, including later replacements of it. While this session has only one
-        address, it also adopts the members that ``other`` learns. All helpers of ``other`` share their queues of
-        releases.
+        Call this before the first request. The two sessions then share the access token, including later replacements
+        of it. As long as this session knows only one address, it also adopts the members that ``other`` learns. All
+        helpers of ``other`` share one set of queues for releasing locks and ephemeral keys.
         """
         self.access = other.access
         self.probes = Probes(self.nodes, self.access.headers, known_ip_addresses)
@@ -238,7 +240,7 @@ class Session:
         return self.timeout_s if timeout_s is None else arguments.timeout("timeout", timeout_s)
 
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
-        """Create the state machine for ``call``. ``only`` is the address of the one node to ask."""
+        """Create the state machine that runs ``call``. If the address ``only`` is given, no other node is asked."""
         node = None if only is None else parse_address(only)
         if self._owner_nodes is not None and len(self.nodes) == 1:
             for address in self._owner_nodes.known:
@@ -259,7 +261,7 @@ class Session:
         )
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
-        """Return the queue in which ``call`` waits for admission, or None for a call without a key.
+        """Return the client-side queue that limits the concurrency of ``call``, or None if the call has no key.
 
         Calls without a key are never queued, because they include the renewals of locks, which must not be delayed.
         """
@@ -328,10 +330,10 @@ class Session:
             self.catch_up(done.value.revision)
 
     def catch_up(self, index: int) -> None:
-        """Increase ``self.index`` to ``index``, if that is higher.
+        """Raise ``self.index``, the highest log index that this client has seen, to ``index`` if that is higher.
 
-        This does not use ``max``. A signal handler could run just as ``max`` returns, and the handler's own update
-        would then be overwritten.
+        This deliberately avoids ``max``. A signal handler could run just as ``max`` returns, and the handler's own
+        update of the index would then be overwritten.
         """
         if index > self.index:
             self.index = index

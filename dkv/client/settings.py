@@ -74,16 +74,19 @@ class Configured(Forkable):
         return make(**settings)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the client as its settings, with its access token, and with the attributes that a program has added.
+        """Pickle the client as its settings, including its access token, plus any attributes that the program has set
+        on it.
 
-        ``rng`` is left out, or two clients would draw the same idempotency ids.
+        The random generator ``rng`` is left out. Otherwise the original and the copy would generate the same
+        idempotency ids.
         """
         return _remake, (type(self), self._session.settings(), os.getpid()), self._added(self.__getstate__())
 
     def _added(self, state: Any) -> Any:
-        """Return only those attributes in ``state`` that the program has added to the client.
+        """Filter the client's pickle ``state``, keeping only the attributes that the user's program has added to the
+        client.
 
-        ``state`` is a result of ``__getstate__``, which is a pair if the class has slots.
+        ``state`` comes from ``__getstate__``. It is a pair if the class has ``__slots__``.
         """
         if type(state) is tuple and state:
             return (self._added(state[0]), *state[1:])
@@ -103,7 +106,7 @@ class Configured(Forkable):
 
 
 def _base_of(kind: type[Configured]) -> Any:
-    """Return ``Client`` or ``AsyncClient``, of which ``kind`` may be a program's subclass."""
+    """Return ``Client`` or ``AsyncClient``, whichever ``kind`` is or inherits from."""
     return next(each for each in kind.__mro__ if Configured in each.__bases__)
 
 

@@ -58,30 +58,34 @@ T = TypeVar("T")
 
 CLOSE_CHECK_S_MIN = 0.1
 CLOSE_CHECK_S_MAX = 0.5
-"""The bounds for the interval at which a waiting thread checks whether the client was closed.
+"""The bounds for the interval at which a thread that waits for a key or a lock checks whether the client was closed.
 
-The interval grows if many threads wait. Waking the threads instead would need a second file descriptor for each.
+The interval grows if many threads wait. The threads poll because waking them would need a second file descriptor for
+each.
 """
 
 
 class Client(Configured):
     """The blocking client of a cluster. Threads and greenlets may share one.
 
-    - ``nodes``: the addresses of any of its nodes, as ``"host:port,host:port"`` or a list.
-    - ``timeout``: seconds for a whole call with all its retries. Changes of the cluster have their own timeout.
-      Every ``timeout`` and ``ttl`` may also be a ``timedelta``.
-    - ``level``: the consistency level of reads, unless a call names another.
-    - ``session``: at any level, reads see at least what this client has written and read before.
-    - ``idempotent``: give each mutation an id, so that it can safely be sent again.
+    - ``nodes``: the addresses of any of the cluster's nodes, as ``"host:port,host:port"`` or a list.
+    - ``timeout``: seconds for a whole call with all its retries. Admin calls that change the cluster have their own
+      timeout. Every ``timeout`` and ``ttl`` may also be a ``timedelta``.
+    - ``level``: the default consistency level of reads.
+    - ``session``: read your own writes. At any level, a read sees at least what this client has written and read
+      before.
+    - ``idempotent``: give each write an idempotency id, so that it can safely be retried.
     - ``token``: the access token, if the cluster requires one.
     - ``ca``: use TLS, and trust the authorities in this PEM file or ``ssl.SSLContext``. Without it, addresses with
       ``https://`` are checked against the system's authorities.
-    - ``spread_reads``: send gets to the quick nodes in turn, even while the leader has little to do.
-    - ``history``: is called with the start and end of each data operation, with ``process`` and the time of ``clock``.
+    - ``spread_reads``: always send gets to the fast nodes in turn. By default, a lightly loaded leader may ask the
+      client to send them all to it.
+    - ``history``: a callback that receives an event at the start and at the end of each data operation, for a
+      linearizability check. Each event has the number ``process`` and a time from ``clock``.
 
-    Errors are those of ``dkv.errors``. A mutation that may have been applied raises ``UnknownOutcome``; any other error
-    means that it was not applied. A forked child may go on using its parent's client: it gets its own connections and
-    another ``process``. A client can be pickled, as its settings.
+    Errors are those of ``dkv.errors``. A write that may have been applied raises ``UnknownOutcome``; any other error
+    means that it was not applied. A forked child may go on using its parent's client, and then gets its own connections
+    and its own ``process`` number. A client can be pickled, which stores its settings.
 
     >>> with Client("127.0.0.1:30001") as client:  # doctest: +SKIP
     ...     client.set("greeting", "hello")
@@ -156,11 +160,13 @@ class Client(Configured):
     ) -> Scan[Item]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of their UTF-8 bytes.
 
-        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page shows one state,
-        and none is older than the first. With ``snapshot`` all pages show the same state, which one node keeps for this
-        scan; ``Compacted`` is raised if the node has dropped it. A watch from the scan's ``token`` misses no change.
+        The scan starts after the key ``after``, and fetches ``page_size`` keys at a time. Each page is consistent in
+        itself, and is at least as new as the first page. With ``snapshot``, all pages come from the same state. One
+        node keeps that snapshot for the scan, and ``Compacted`` is raised if the node has dropped it. To follow later
+        changes without a gap, start a watch from the scan's ``token``.
 
-        With ``delimiter``, keys that have it after the prefix are left out, and the scan's ``folders`` stand for them.
+        ``delimiter`` lists keys like a directory. With "/" and the prefix "a/", the key "a/b/c" is left out, and "a/b/"
+        appears in the scan's ``folders`` instead.
         """
         return self._scan(Paging(prefix, after, level, page_size, snapshot, Item.of, delimiter=delimiter))
 
@@ -174,7 +180,10 @@ class Client(Configured):
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
     ) -> Scan[str]:
-        """Iterate over keys as ``scan`` does, without their values. With ``delimiter``, the folders are yielded too."""
+        """Iterate over keys as ``scan`` does, without their values.
+
+        With ``delimiter``, the common prefixes (*folders*), such as "a/b/", are yielded among the keys.
+        """
         return self._scan(
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
@@ -222,7 +231,9 @@ class Client(Configured):
         max: int | None = None,
         idempotent: bool | None = None,
     ) -> int:
-        """Add ``by`` to the key's integer, and return the sum. A missing key counts as 0, and gets the ``ttl``.
+        """Add ``by`` to the integer that the key holds, and return the sum.
+
+        A missing key counts as 0, and is created with the time to live ``ttl``.
 
         Raises ``OutOfRange`` if the sum would be beyond ``min``, ``max`` or 64 bits, and ``NotAnInteger`` if the key's
         value is not an integer. In both cases nothing is changed.
@@ -276,10 +287,11 @@ class Client(Configured):
         return self._watch(prefix, token, key, timeout_s)
 
     def mirror(self, prefix: str = "") -> Mirror:
-        """Return a read-only mapping of the keys that begin with ``prefix``, which follows them while a block runs.
+        """Return a read-only mapping of the keys that begin with ``prefix``, which stays up to date in the background.
 
-        It is loaded when the block begins, and never shows a part of a batch or transaction. In a sharded cluster that
-        holds within one ``{tag}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
+        Use it in a ``with`` statement: it is loaded when the block begins, and is updated until the block ends. It
+        never shows only a part of a batch or transaction. In a sharded cluster, that is guaranteed only among keys with
+        the same hash tag, such as ``{user1}``. Entering raises ``UpgradePending`` if all nodes are older than 0.17.
 
         >>> with client.mirror("config/") as config:  # doctest: +SKIP
         ...     print(config.get("config/colour"))
@@ -319,11 +331,15 @@ class Client(Configured):
     def ephemeral(
         self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: Callable[[], None] | None = None
     ) -> Ephemeral:
-        """A key that lives while a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
+        """Return a context manager for a key that exists only while its ``with`` block runs.
+
+        Example: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
-        process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
-        write the key is left alone, ``is_lost`` becomes true, and ``on_lost`` is called from another thread.
+        process dies, the key expires after ``ttl`` seconds.
+
+        To change the value, call ``set`` on the context manager. If the key is written in any other way, it is no
+        longer renewed or deleted, ``is_lost`` becomes true, and ``on_lost`` is called from another thread.
         """
         return Ephemeral(
             key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals, self._session.access
@@ -434,9 +450,10 @@ class Client(Configured):
 
     @property
     def process(self) -> int:
-        """The process number under which calls are recorded in ``history``.
+        """The Jepsen process number under which this client's calls are recorded in ``history``.
 
-        After a call with an unknown outcome (an ``info`` event), Jepsen's rule is to continue under a new number.
+        Jepsen requires a client to continue under a new number after a call with an unknown outcome (an ``info``
+        event).
         """
         return self._session.process
 
@@ -511,7 +528,11 @@ class Client(Configured):
                 cleanup.detach(lambda: self._end_scans(ended))
 
     def _end_scans(self, ended: list[Paging[Any]]) -> None:
-        """Tell each scan's node to drop the snapshot. If this is interrupted, ``ended`` keeps the remaining scans."""
+        """Tell the nodes to free the snapshots of the scans in ``ended``.
+
+        Each scan is removed from the list once it is done, so that the caller can finish the rest after an
+        interruption.
+        """
         while ended:
             with suppress(DkvError):
                 self._drive(self._session, ended[0].closing(), ended[0].node, CLOSING_S)
@@ -535,8 +556,8 @@ class Client(Configured):
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: Duration | None) -> Done[T]:
         """Wait until the client's limit on concurrent calls admits this call, and then run it.
 
-        An interruption such as Ctrl-C, at the moment when the call is counted in or out, can leave the queue's count
-        wrong. The queues are then replaced, so that later calls start with correct counts.
+        A Ctrl-C can arrive just while the count of running calls is being updated, and leave that count wrong. If that
+        may have happened, all admission queues are replaced by new ones, so that later calls start with correct counts.
         """
         timeout_s = session.timeout_of(timeout_s)
         if call.waits is not None:
@@ -599,8 +620,10 @@ class Client(Configured):
     def _next_end(
         self, exchanges: list[Exchange], timeout_s: float, waits: Waits
     ) -> tuple[Send, Reply | Failed] | None:
-        """Like ``Pool.next_end``, for a call that waits for a key or a lock. Raises ``ClientClosed`` if the client is
-        closed.
+        """Wait until one of ``exchanges`` ends, and remove and return it. Return None after ``timeout_s``.
+
+        This variant of ``Pool.next_end`` is for a call that waits for a key or a lock. It raises ``ClientClosed`` if
+        the client is closed meanwhile.
         """
         while True:
             slice_s = min(waits.sleep_s(CLOSE_CHECK_S_MIN), CLOSE_CHECK_S_MAX, timeout_s)

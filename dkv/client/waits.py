@@ -1,9 +1,10 @@
 """The logic of a wait for a key or a lock: how it is counted, how it polls, and how it ends. Does no I/O.
 
-A wait is a series of *polls*: calls that a node holds until the answer comes, or for some seconds. Invariants:
+A wait is a series of long *polls*. A node answers a poll as soon as the awaited event happens, or else after some
+seconds. Invariants:
 
 - No call of a wait lasts beyond the wait's timeout plus ``GRACE_S``. The exception is a timeout of 0, which makes one
-  call with the usual timeout.
+  call with the client's usual timeout.
 - Once its client is closed, a wait sends no further poll, and raises ``ClientClosed``.
 """
 
@@ -38,21 +39,21 @@ The documentation promises that a wait ends within one second of its timeout.
 """
 
 PAUSE_S: Final = 0.25
-"""The pause before a wait asks again after no node has served it."""
+"""The pause before a wait for a key or a lock polls again, after its last poll has failed at all nodes."""
 
 LEAST_S: Final = 0.001
 """The shortest poll and the shortest timeout of a call. It is the resolution of the times in a request."""
 
 CROWD: Final = 256
-"""If more waits than this are open, a new wait first yields to other tasks.
+"""If a client has more than this many open waits for keys and locks, each new wait first yields to other tasks.
 
-So a burst of waits does not block its event loop, and all of its waits are counted before the length of their polls is
-chosen.
+That keeps a burst of waits from blocking the event loop. It also lets the whole burst be counted before any of its
+waits chooses the length of its polls, which depends on that count.
 """
 
 
 def is_outage(error: DkvError) -> bool:
-    """Return whether the error may be temporary, so that a waiter should keep trying.
+    """Return whether the error may be temporary, so that a wait for a key or a lock should keep trying.
 
     ``WrongCluster`` is not treated as temporary, because the other cluster knows none of this client's fencing tokens.
     """
@@ -119,9 +120,10 @@ class Waiting:
 
 
 class KeyWait:
-    """A wait for a key. After the steps of ``waiting`` have run, ``answer`` has the key's state.
+    """One wait for a key to appear, disappear or change.
 
-    The constructor raises ``BadArgument`` for invalid arguments.
+    Run the calls that the method ``waiting`` yields. Afterwards, ``answer`` has the key's state. The constructor raises
+    ``BadArgument`` for invalid arguments.
     """
 
     def __init__(self, key: str, until: str | None, revision: int | None, timeout: Duration | None) -> None:
@@ -138,10 +140,11 @@ class KeyWait:
         self.answer: Answer = ABSENT
 
     def waiting(self, waits: Waits, clock: Callable[[], float], answer_s: float) -> Steps:
-        """Return the steps that poll for the key, and keep retrying through outages.
+        """Return a generator of the long polls that wait for the key. It keeps retrying through outages.
 
-        Each poll's timeout is the time that it waits plus ``answer_s``. A poll that waits gets at least ``GRACE_S``
-        extra. With less, the node would answer early and be asked again at once.
+        A poll's timeout is the time for which it asks the node to wait, plus the margin ``answer_s`` for the answer.
+        Unless the wait's timeout is 0, that margin is raised to at least ``GRACE_S``. With a smaller margin, the node
+        would answer early, and be asked again at once.
         """
         waiting = Waiting(waits, self._timeout_s, clock)
         if self._timeout_s != 0:

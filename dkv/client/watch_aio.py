@@ -1,4 +1,4 @@
-"""Keeps the import path of ``AsyncWatch`` working that the documentation of version 0.9 gave."""
+"""Re-exports ``AsyncWatch``, so that the import path documented in version 0.9 keeps working."""
 
 from dkv.client.watches.watch_aio import AsyncWatch
 

@@ -1,7 +1,8 @@
 """Tracks how long each member has been *missing*: without a sign of life in gossip or in Raft. It does no I/O.
 
-Only the leader's view counts, since a follower may be cut off itself. The leader sends its durations to the followers
-(``dkv.node.absence_sharing``), so that the next leader continues them, even if it has only just joined.
+Only the leader's view counts, since a follower may be cut off itself. The leader sends these durations to the followers
+(``dkv.node.absence_sharing``). So a new leader does not start counting from zero, even if it has only just joined the
+cluster.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from typing import Final
 from dkv.raft.contracts import NodeId
 
 VALID_S: Final = 10.0
-"""A new leader adopts the previous leader's data on missing members only if they are at most this old.
+"""The maximum age of the previous leader's list of missing members that a new leader still trusts.
 
-That allows for several elections. During a longer gap, a member may have come back unnoticed.
+The time allows for several elections. During a longer gap, a member may have come back unnoticed.
 """
 
 
@@ -27,9 +28,10 @@ class Absences:
         self._updated_at = -inf
 
     def observe(self, missing: Collection[NodeId], awaited: Collection[NodeId], now: float) -> None:
-        """Record which members this node, as the leader, finds ``missing``.
+        """As the leader, record which members are ``missing`` now, that is, show no sign of life.
 
-        The members in ``awaited`` have had no time to answer this leader yet, so they do not newly count as missing.
+        ``awaited`` has the members that have not had time to answer this newly elected leader. They count as missing
+        only if they were missing before.
         """
         counted = [node for node in missing if node not in awaited or node in self._since]
         self._since = {node: self._since.get(node, now) for node in counted}

@@ -1,11 +1,12 @@
 """Decides which members the leader promotes or removes by itself, like Consul's autopilot. It does no I/O.
 
-A node in the directory (the replicated member list) is *promoted* (gets a vote) once its Raft link has been up, or
-gossip has seen it alive, for a while without a break. Either is enough, since gossip may be split while Raft works. A
-node that left is *removed* at once, and a node that failed is removed after a long time. If the operator has set an
-intended cluster size, a failed member is removed soon if it is *surplus* (beyond that size), and otherwise never. A
-removal that would lose the quorum is only reported, not made. ``autopilot_runner.AutopilotRunner`` carries the
-decisions out.
+- A member without a vote is *promoted* (gets a vote) once it has been stable for a while. Either its Raft link must
+  have been up, or gossip must have seen it alive, without a break. One of the two is enough, since gossip may be split
+  while Raft works.
+- A member that has left is *removed* at once, and a member that has failed is removed after a long time.
+- If the operator has set an intended cluster size, a failed member is removed only if the cluster is above that size.
+  Such a *surplus* member is removed soon.
+- A removal that would lose the quorum is only reported, not made.
 
 While a failed voter and its replacement both vote, the cluster can lose no further node. So a surplus voter that has
 failed is *demoted* at once: it loses its vote, but stays a member, and is promoted again if it returns. A sharded
@@ -13,6 +14,8 @@ cluster demotes no node, because the node's replicas would then be moved for a m
 
 Invariants: gossip about another cluster's node, or another incarnation of a member, causes no change. A voter that
 answers the leader is never demoted or removed because gossip reports it as failed. The leader is never removed.
+
+``autopilot_runner.AutopilotRunner`` carries the decisions out.
 """
 
 from __future__ import annotations
@@ -33,10 +36,10 @@ from dkv.raft.election import is_majority
 
 
 class Kind(StrEnum):
-    """What the autopilot has decided.
+    """The kind of a decision by the autopilot, such as promoting or removing a member.
 
-    ``TRANSFER`` comes from ``dkv.leadership.low_disk``. ``KEEP`` reports a removal or a transfer that is due but not
-    possible now.
+    ``TRANSFER`` is a transfer of the leadership, which ``dkv.leadership.low_disk`` decides. ``KEEP`` means that a
+    removal or a transfer is due, but is not possible now.
     """
 
     PROMOTE = "promote"
@@ -47,7 +50,7 @@ class Kind(StrEnum):
 
 
 class Decision(NamedTuple):
-    """A decision about one member. ``reason`` is a clause that follows "because" in the log."""
+    """The autopilot's decision about one member. ``reason`` is the text that the log prints after "because"."""
 
     kind: Kind
     member: NodeId
@@ -59,9 +62,10 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
 
     - ``members``: the nodes in the replicated member list.
     - ``linked``: the members to which the leader's link is up.
-    - ``live``: the leader, and the peers that have answered it recently or have had no time to answer yet. Before a
-      removal is carried out, the leader waits for their real answers.
-    - ``awaited``: the peers in ``live`` that have had no time to answer yet.
+    - ``live``: the nodes that are presumed alive. These are the leader, the peers that have answered it recently, and
+      the peers in ``awaited``.
+    - ``awaited``: the peers that have not had time to answer a newly elected leader. Before it removes a member, the
+      leader waits for their answers.
     - ``sightings``: the nodes that gossip knows, of any cluster.
     - ``groups``: the other Raft groups of a sharded cluster.
     """
@@ -78,15 +82,18 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def answering(self) -> set[NodeId]:
-        """The leader, and the peers that have answered it recently. Unlike ``live``, this excludes the ``awaited``
-        peers.
+        """The nodes that are known to be alive: the leader, and the peers that have answered it recently.
+
+        ``live`` is wider. It also has the peers that have not had time to answer a newly elected leader.
         """
         return {*self.live} - {*self.awaited}
 
 
 class IntendedSize(NamedTuple):
-    """The number of voters that the operator wants, and how long a voter beyond that number may be missing before
-    removal.
+    """The operator's setting for the size of the cluster.
+
+    It has the intended number of voters, and the time after which a failed voter is removed while there are more voters
+    than that.
     """
 
     voters: int
@@ -104,10 +111,11 @@ class Evaluation(NamedTuple):
 
 
 class Autopilot:
-    """Chooses the next promotion or removal. A node creates a new instance each time it becomes the leader.
+    """Chooses the next promotion or removal of a member. A node creates a new instance each time it becomes the leader.
 
-    The instance remembers since when each link is up, which changes have failed, and what it has reported.
-    ``absences`` may be inherited from earlier leaders.
+    The instance remembers how long each link has been up, which changes have failed, and which decisions it has
+    reported. Only ``absences``, the record of how long members have been missing, may be carried over from earlier
+    leaders.
     """
 
     def __init__(
@@ -126,9 +134,10 @@ class Autopilot:
         self._reported: dict[NodeId, Kind] = {}
 
     def evaluate(self, picture: Picture, now: float, promoting: Collection[NodeId] = ()) -> Evaluation:
-        """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails.
+        """Decide which change of members to make now, if any.
 
-        ``promoting`` has the members whose promotion is still running.
+        The caller carries out the result's ``change``, and calls ``failed`` if that fails. ``promoting`` has the
+        members whose promotion is still running.
         """
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
         self._update_missing(picture, seen, now)
@@ -239,9 +248,9 @@ def _removal(node: NodeId, why: str, picture: Picture, kind: Kind = Kind.REMOVE)
 
 
 def refusal_to_remove(leaver: NodeId, voters: Sequence[NodeId], live: Collection[NodeId]) -> str | None:
-    """Return why ``leaver`` must stay a voter, or None if a majority of the other voters is alive.
+    """Return the reason why the voter ``leaver`` must not be removed, or None if removing it is safe.
 
-    ``live`` holds the nodes that answer the leader, and the leader itself.
+    It is safe if a majority of the other voters is in ``live``, which holds the leader and the nodes that answer it.
     """
     staying = [voter for voter in voters if voter != leaver]
     if not staying:

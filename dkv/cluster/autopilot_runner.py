@@ -27,17 +27,19 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S: Final = 0.1
-"""The autopilot's interval while a member waits for its vote or a change is failing.
+"""How often the autopilot runs while a member is waiting for its vote, or a change keeps failing.
 
-It is a third of the shortest time for which a member must be stable before it is promoted.
+A member must be stable for at least three of these intervals before it gets a vote.
 """
 
 IDLE_INTERVAL_S: Final = 0.5
 """The autopilot's interval while nothing is pending. A change of the members or of gossip wakes it earlier."""
 
 PROMOTE_S: Final = 600.0
-"""The timeout for a member to catch up; a large snapshot takes minutes. ``dkv.raft.membership_change`` gives up earlier
-on a member that makes no progress.
+"""The timeout for a new member to catch up with the log before it gets its vote.
+
+It is long because a large snapshot takes minutes. If the member makes no progress, ``dkv.raft.membership_change`` gives
+up earlier.
 """
 
 REMOVE_S: Final = 10.0
@@ -48,11 +50,13 @@ DECISIONS_MAX: Final = 32
 
 
 class AutopilotRunner:
-    """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
+    """Runs the autopilot periodically while this node leads, and carries out and records its decisions.
 
-    Every node calls ``run`` once, and ``follow`` after each turn (one round of the Raft host). Invariant: the autopilot
-    is not evaluated while a join or a removal is in progress, whether the autopilot or a request has started it. Each
-    promotion has its own task, because a member may take minutes to catch up, or die meanwhile.
+    Every node must call ``run`` once, and ``follow`` after each iteration of the Raft loop.
+
+    Invariant: the autopilot does not run while a join or a removal is in progress, no matter who has started it. A
+    promotion does not block the autopilot. It runs in its own task, because the member may take minutes to catch up, or
+    die meanwhile.
     """
 
     def __init__(

@@ -1,10 +1,10 @@
 """Checks at start-up whether the data directory still holds everything that the node had flushed.
 
 ``Node`` and the offline commands open the log through this module. The log and the checkpoints raise ``Damaged`` for
-what they can detect by themselves. This module adds what only the directory as a whole shows: a log that is gone
-although other files prove that the node was a cluster member, and damage that an earlier run has recorded.
+damage within their own files. This module detects two further cases. The log may be gone, although other files prove
+that the node was a cluster member. Or an earlier run may have recorded damage.
 
-Invariant: a directory with any trace of membership never counts as empty, so its node never founds a cluster.
+Invariant: a directory with any trace of membership never counts as empty, so its node never creates a new cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ from dkv.runtime.files import Files, replace_file
 from dkv.slots import HOME
 
 VERDICT: Final = "damaged.json"
-"""The file that records damage which the other files do not show: a wrong state, or a log that was rolled back."""
+"""The file in which a node records damage that it could not detect again at its next start.
+
+Such damage leaves all checksums valid: the state is wrong, or the log was rolled back.
+"""
 
 TRACES: Final = ("checkpoint-", "members.json")
 """The name prefixes of files whose presence proves that the node was a cluster member and had a log."""
@@ -88,10 +91,10 @@ def recorded(path: Path) -> str:
 
 
 def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:
-    """Verify what the group's replica would read at start-up, without building its state.
+    """Verify the files that a Raft group's replica would read at start-up, without loading its state.
 
-    The log is read during this call. The returned iterator reads the checkpoint, and yields each block's size. Raises
-    ``Damaged``, or ``DiskFull`` if no file descriptor is free.
+    The log is verified during this call. The checkpoint is verified while the caller consumes the returned iterator,
+    which yields each block's size. Raises ``Damaged``, or ``DiskFull`` if no file descriptor is free.
     """
     state = storage.group(group).state
     logged = LoggedState(storage.entries(group), state.term, state.vote, state.commit_index, state.base_voters)
@@ -110,10 +113,11 @@ def _read_checkpoint(logged: LoggedState, checkpoints: FileCheckpoints, group: G
 
 
 def check_replicas(storage: Storage, cluster: str) -> None:
-    """Verify the files of this node's replicas, except the home group's, which is loaded right afterwards anyway.
+    """At start-up, verify the files of this node's replicas. Blocks, and raises as ``read_replica`` does.
 
-    The other replicas are opened only after the node has voted and counted as a healthy member, which would be too late
-    to find damage. Blocks, and raises as ``read_replica`` does.
+    Without this, damage would be found too late: the replicas are opened only after the node has voted and counts as a
+    healthy member. The *home* group, which holds the cluster's metadata, is skipped, because it is loaded right
+    afterwards anyway.
     """
     for group in storage.groups:
         checkpoints = storage.checkpoints(cluster, group, only_reads=True)

@@ -1,8 +1,8 @@
 """Writes and reads the gossip tags by which dkv's nodes recognise each other.
 
-Any program may take part in gossip. A member counts as a dkv node only if its tags are complete and valid. It counts as
-part of a cluster only once its tags say so, which they do after it was admitted. Other members, such as a plain ``serf
-agent``, are ignored.
+Any program may take part in gossip, such as a plain ``serf agent``. A gossip member counts as a dkv node only if its
+tags are complete and valid, and is ignored otherwise. A node adds its cluster's id to its tags once the cluster has
+admitted it. Only then does it count as part of that cluster.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ IDENTITY_TAG: Final = "id"
 """The name of the tag that holds a node's identity. It lets gossip recognize a node that returns at another address."""
 
 YIELDS_TAG: Final = "yields"
-"""The name of the gossip tag of a restored node that refuses requests in favour of another cluster.
+"""The gossip tag by which a node says that it has stopped serving in favour of another cluster.
 
-Joining nodes skip nodes with this tag (see ``dkv.cluster.restores``).
+A node that was restored from a backup does so if it finds that a related cluster is running (see
+``dkv.cluster.restores``). Joining nodes skip nodes with this tag.
 """
 
 MOVES_TAG: Final = "moves"

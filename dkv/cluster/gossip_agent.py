@@ -1,8 +1,8 @@
 """Runs the node's gossip agent: starts it, sets its tags, restarts it after a conflict or a new address, and stops it.
 
-Invariant: a node keeps running even if its gossip agent cannot. The other nodes may still know another member under
-this node's name, such as this node itself before it lost its data. The agent then stops for a while and tries again,
-until the other nodes have declared that member dead.
+Invariant: a node keeps running even if its gossip agent cannot. That happens in a name conflict: the other nodes still
+know another member under this node's name, for example this node before it lost its data. The agent then stops for a
+while and tries again, until the other nodes have declared that member dead.
 """
 
 from __future__ import annotations
@@ -37,9 +37,10 @@ if TYPE_CHECKING:
 
 
 RECLAIM_S: Final = 5.0
-"""How long after a member's death another address may take over its name (memberlist's DeadNodeReclaimTime).
+"""How long after a gossip member's death a node at another address may take over its name.
 
-dkv identifies a node by its incarnation, not its address. Without this setting, a node that moved and was wiped would
+This is memberlist's DeadNodeReclaimTime. A short time is safe, because dkv identifies a node by the random id in its
+data directory, not by its address. Without this setting, a node that has lost its data and changed its address would
 wait for half a minute.
 """
 
@@ -59,7 +60,10 @@ log = logging.getLogger(__name__)
 
 
 class GossipAgent:
-    """Implements ``discovery.Gossip`` with an ``Agent``, which it replaces at each restart. Call ``start`` first."""
+    """The node's gossip service. It wraps an ``Agent``, and replaces it whenever gossip must be restarted.
+
+    Implements ``discovery.Gossip``. Call ``start`` first.
+    """
 
     def __init__(
         self,
@@ -206,9 +210,10 @@ class GossipAgent:
         await self._restart(SILENCE_S)
 
     async def _follow_name(self, name: str) -> None:
-        """Resolve this node's host name periodically, and restart the agent when the address has changed.
+        """Resolve this node's own host name periodically, and restart the gossip agent if its IP address has changed.
 
-        Gossip carries IP addresses, and just after a restart the name may still have resolved to the old one.
+        Gossip announces IP addresses, not names. And just after a node has restarted, its name may still resolve to its
+        old address.
         """
         while not self._ended:
             with suppress(NotFound):  # While the name servers fail, the last answer stays in use.

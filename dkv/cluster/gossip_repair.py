@@ -22,7 +22,10 @@ from dkv.raft.contracts import NodeId
 from dkv.runtime.clock import Clock
 
 POLL_INTERVAL_S: Final = 5.0
-"""The interval between two checks. If gossip remembers a member, it has found it long before the first check."""
+"""The interval at which a node looks for members that Raft reaches but gossip does not know.
+
+It is long enough for gossip to find the members that it remembers before the first check.
+"""
 CALL_S: Final = 3.0
 
 log = logging.getLogger(__name__)
@@ -41,7 +44,8 @@ async def repair_gossip(
 ) -> None:
     """Check periodically for members that have a Raft link but are unknown to gossip, and contact them by gossip.
 
-    The directory has no gossip addresses, so each such member is first asked for its own by REST. Runs until cancelled.
+    The replicated member list has no gossip addresses, so each such member is first asked for its gossip address over
+    HTTP. Runs until cancelled.
     """
     while True:
         await asyncio.sleep(POLL_INTERVAL_S)

@@ -3,13 +3,14 @@
 The *incarnation* is the random suffix in an identity such as ``n1.3f9a2c1b``. Invariant: it is generated once, for an
 empty data directory. A wiped node is thus a new voter, so no identity ever votes twice in a term.
 
-If a cluster began with another's data, its id shows that lineage. ``OWN`` below is the cluster's own unique id, and a
-*suffix* is the last eight digits of another cluster's ``OWN``:
+If a cluster was created from another cluster's data, its id says so. Below, ``OWN`` is the new cluster's own unique id,
+and ``SUFFIX`` is the last eight digits of the other cluster's:
 
-- ``OWN-from-SUFFIX``: ``dkv restore`` copied the data of the cluster with that suffix.
+- ``OWN-from-SUFFIX``: ``dkv restore`` copied the other cluster's data.
 - ``OWN-after-SUFFIX-…``: ``dkv recover`` made this cluster, and it replaces the clusters with those suffixes.
 
-Because the lineage is part of the id, every joiner learns it, and a handshake that proves the id proves it too.
+Because this origin is part of the id, every joining node learns it, and the handshake that authenticates the id
+authenticates the origin too.
 """
 
 from __future__ import annotations
@@ -26,10 +27,12 @@ FORMAT = 1
 
 _TIME_DIGITS = 12
 _RANDOM_BYTES = 4
-"""A cluster id consists of ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_RANDOM_BYTES`` random bytes.
+"""The format of a cluster id: its creation time in ms as ``_TIME_DIGITS`` hex digits, then ``_RANDOM_BYTES`` random
+bytes.
 
-That resembles a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
-them on in gossip, on links and in replies. Ids made by old versions are 16 random digits.
+That resembles a version 7 UUID. It lets nodes tell which of two clusters is older without any new field, since all
+versions of dkv already pass the id on in gossip, on links and in replies. Ids made by old versions are 16 random
+digits.
 """
 
 _TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _RANDOM_BYTES}}}")
@@ -38,7 +41,10 @@ _RESTORED = "-from-"
 _RECOVERED = "-after-"
 
 REPLACED_MAX = 4
-"""How many successive recoveries a cluster id records. The id is a gossip tag, and all tags share 512 bytes."""
+"""How many replaced clusters the id of a recovered cluster lists. Each ``dkv recover`` adds one to the list.
+
+The list is limited because the id is sent as a gossip tag, and all tags together must fit into 512 bytes.
+"""
 
 _SUCCESSOR = re.compile(rf"{_TIMED.pattern}{_RECOVERED}[0-9a-f-]{{8,100}}")
 
@@ -56,8 +62,9 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     founder: str
     format: int = FORMAT
     alone: bool = False
-    """Whether this node founded the cluster and has never admitted another node. Older versions' data always have
-    False.
+    """Whether this node created the cluster and has never admitted another node.
+
+    It is always False in a data directory that a version without this field has written.
     """
     replaced_by: str = ""
     """The id of the recovered cluster that has replaced this one, if any."""
@@ -86,12 +93,19 @@ def founding(name: str, identity: str, wall_ms: int) -> Identity:
 
 
 def restoring(name: str, origin: str, wall_ms: int) -> Identity:
-    """Return the identity of the first node of a cluster restored from ``origin``'s data. ``origin`` may still run."""
+    """Return the identity for the first node of a new cluster that ``dkv restore`` creates.
+
+    ``origin`` is the id of the cluster that the data came from. The new cluster does not replace it, so it may still be
+    running.
+    """
     return _first_node(name, _draw_cluster(wall_ms) + _RESTORED + _suffix(origin))
 
 
 def recovering(name: str, former: str, wall_ms: int) -> Identity:
-    """Return the identity of the first node of a cluster that replaces ``former`` and the clusters that it replaced."""
+    """Return the identity for the first node of a new cluster that ``dkv recover`` creates.
+
+    The new cluster replaces the cluster ``former``, and also any clusters that ``former`` had replaced.
+    """
     suffixes = [_suffix(former), *_suffixes(former, _RECOVERED)][:REPLACED_MAX]
     return _first_node(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(suffixes))
 

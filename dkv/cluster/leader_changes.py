@@ -1,6 +1,7 @@
-"""Ends the wait for a leader's answer once another node leads.
+"""Stops a request from waiting for a leader's answer once another node has become the leader.
 
-A leader that is paused or cut off closes no connection, so a request to it would wait until its deadline.
+A leader that is frozen or cut off does not close its connections, so the request would otherwise wait until its
+deadline.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ CHECK_S: Final = 0.01
 """How often the leaders are looked up while any request waits. One timer serves all requests."""
 
 GRACE_S: Final = 0.1
-"""The minimum time that a request waits for a leader's answer, even if the leader is replaced.
+"""The minimum time that a request waits for a leader's answer, even if another node becomes the leader.
 
-A leader that has handed over still answers its open requests, so their outcome need not become unknown.
+After a planned transfer, the old leader still answers its open requests. Giving up at once would needlessly leave their
+outcome unknown.
 """
 
 

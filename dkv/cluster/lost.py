@@ -16,8 +16,9 @@ KEY: Final = SYSTEM_PREFIX + "lost-members"
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """A member of the replaced ``cluster``, with its last Raft address and the wall-clock time of the recovery that
-    dropped it.
+    """A member that ``dkv recover`` left out when it replaced the old ``cluster``.
+
+    It has the member's last Raft address, and the wall-clock time of the recovery.
     """
 
     cluster: str
@@ -27,11 +28,14 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 def encode(lost: Iterable[Lost]) -> str:
-    """Return the value of the system row."""
+    """Encode the list of members that a recovery has left out, as the value of its internal key in the store."""
     return msgspec.json.encode(list(lost)).decode()
 
 
 def lost_in(system: Mapping[str, Row]) -> list[Lost]:
-    """Return the lost members from the system rows. The list is empty for a cluster that was never recovered."""
+    """Return the old members that ``dkv recover`` left out, read from the store's internal keys ``system``.
+
+    The list is empty for a cluster that was never recovered.
+    """
     row = system.get(KEY)
     return [] if row is None else msgspec.json.decode(row.value, type=list[Lost])

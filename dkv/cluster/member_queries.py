@@ -15,10 +15,10 @@ Call = Callable[[str, str, str, Any, float], Awaitable[Any]]
 
 
 async def current_nodes(call: Call, rest: str, deadline: float) -> Nodes:
-    """Return a member list that includes every change committed before this call.
+    """Fetch an up-to-date member list from the node at ``rest``. It includes every change committed before this call.
 
-    ``GET /nodes`` alone is not enough: a follower may lag, and a leader may have been replaced. So the node first has
-    to pass the linearizable read of ``/readyz``. Raises ``DkvError`` or ``msgspec.ValidationError``.
+    ``GET /nodes`` alone could be stale: a follower may lag, and a leader may have been replaced. So this first requests
+    ``/readyz``, which makes the node do a linearizable read. Raises ``DkvError`` or ``msgspec.ValidationError``.
     """
     try:
         await call(rest, "GET", "/readyz", None, deadline)
@@ -29,9 +29,10 @@ async def current_nodes(call: Call, rest: str, deadline: float) -> Nodes:
 
 
 async def failed_checks(call: Call, rest: str, deadline: float) -> list[str] | None:
-    """Return the checks of ``/readyz`` that the node fails, or None if it does not answer.
+    """Return the names of the ``/readyz`` checks that the node at ``rest`` fails, or None if it does not answer.
 
-    It fails "running" while it is leaving or shutting down, and "disk" while its disk is nearly full.
+    For example, a node fails the check "running" while it is leaving or shutting down, and "disk" while its disk is
+    nearly full.
     """
     try:
         await call(rest, "GET", "/readyz", None, deadline)

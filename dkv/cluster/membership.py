@@ -58,7 +58,7 @@ LIVE_S = 2.0
 """A voter counts as alive if it has answered the leader within ``LIVE_S``, which exceeds ``check_quorum_s`` (1.2 s)."""
 
 LINKS_CHECK_S = 1.0
-"""How often a node checks whether it still needs its links to nodes that it does not list as members."""
+"""How often a node checks whether it can close its connections to nodes that are not in its member list."""
 
 RETRY_S = 0.05
 """The pause before retrying an operation that another change or an election has blocked."""
@@ -75,10 +75,11 @@ class Links(Protocol):
 
 
 class Membership:
-    """Adds, promotes, demotes and removes members, and keeps this node's links in step with the directory and gossip.
+    """Adds, promotes, demotes and removes members, and keeps this node connected to the current members.
 
-    It also raises the feature level (the set of features that all members support) and begins sharding, because neither
-    may overlap with a change of members. ``follow`` must be called after each turn (one round of the Raft host).
+    It also does two other things that must not overlap with a change of members. It raises the *feature level*, the set
+    of features that all members support, and it turns on sharding. ``follow`` must be called after each iteration of
+    the Raft loop.
     """
 
     def __init__(
@@ -99,10 +100,10 @@ class Membership:
         record_not_alone: Callable[[], None] | None = None,
         value_bytes_max: int = 0,
     ) -> None:
-        """``remember`` stores the members for the next start.
+        """The callback ``remember`` saves the list of members to disk, for the node's next start.
 
-        ``record_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the
-        first joiner is admitted, and records on disk that the node is no longer alone.
+        The callback ``record_not_alone`` is given only if this node has created its cluster and is still its only
+        member. It is called before the first other node is admitted, and records on disk that this is no longer so.
         """
         self._host = host
         self._replica = replica
@@ -128,9 +129,10 @@ class Membership:
         self._addresses = PeerAddresses()
         self._links_check: asyncio.TimerHandle | None = None
         self._removed: set[NodeId] = set()
-        """The members that were removed, and that gossip does not yet list as having left.
+        """The members that were removed from the cluster, but that gossip does not yet list as having left.
 
-        Every node tracks them, not only the leader, since the leader may restart meanwhile.
+        They still have to be marked as "left" in gossip. Every node tracks them, not only the leader, since the leader
+        may restart before it has done so.
         """
         self._closed = False
         self._record_not_alone = record_not_alone
@@ -140,22 +142,27 @@ class Membership:
         self.has_news = asyncio.Event()
         """Set when the directory or gossip's members change. The autopilot clears it."""
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
-        """The callback that moves a member's replicas of the other Raft groups to other nodes.
+        """The callback that moves a member's replicas to other nodes, before that member is removed from a sharded
+        cluster.
 
-        It is called before the member loses its vote in this group.
+        It concerns all Raft groups except the one that holds the member list. It is called before the member loses its
+        vote in that group.
         """
         self.groups: Callable[[], Mapping[GroupId, Placement]] = dict
         """Returns the nodes of each Raft group, as the placement table has them."""
         self.transfer_leadership: Callable[[float], Awaitable[None]]
-        """The callback that transfers the leadership before this node, as the leader, leaves. It takes a deadline.
+        """The callback that hands the leadership to another node, when this node is the leader and wants to leave.
 
-        It does not transfer the leadership as long as all other voters are leaving too.
+        It takes a deadline. No transfer is made while all other voters are leaving too.
         """
 
     # ---- following the directory and gossip
 
     def follow(self) -> None:
-        """Update the directory and the links from the applied system rows. Cheap if the rows have not changed."""
+        """Update the member list and the connections to peers, after Raft has applied log entries.
+
+        This is cheap if the store's internal keys, which hold the member list, have not changed.
+        """
         if self._replica.machine.system is not self._rows:
             self._removed.update(member.identity for member in members_in(self._rows))
             self._rows = self._replica.machine.system
@@ -177,9 +184,10 @@ class Membership:
         self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
     def _hear(self) -> bool:
-        """Pass the members that are alive in gossip to the directory, and return whether they have changed.
+        """Tell the member list (``Directory``) which members are alive in gossip. Return whether that has changed.
 
-        A process that runs on an outdated copy of a member's data directory is left out (``dkv.cluster.moves``).
+        A process that runs on an outdated copy of a member's data directory does not count as that member
+        (``dkv.cluster.moves``).
         """
         ours = [each for each in self._sightings if each.cluster == self._cluster]
         if self._directory.is_complete:
@@ -223,9 +231,10 @@ class Membership:
             )
 
     def on_foreign_peer(self, identity: NodeId) -> None:
-        """Contact a member by gossip, because the node at its Raft address belongs to another cluster, or to none yet.
+        """Handle a connection to the member ``identity`` that reached a node which is not in this cluster.
 
-        The member has probably lost its data. It then does not know this cluster, and would never contact it by itself.
+        The member has probably lost its data and restarted. It then no longer knows this cluster, and would never
+        contact it. So this node contacts it by gossip.
         """
         alive = [each.member for each in self._sightings if each.is_alive]
         called = any(each.name == name_in(identity) and each.identity != identity for each in alive)
@@ -242,8 +251,9 @@ class Membership:
             self._gossip.call(name_in(identity))
 
     def caught_up(self) -> None:
-        """Record that this node's replicated member list is up to date. The members saved by earlier runs are then
-        ignored.
+        """Record that this node has caught up with the Raft log, so that its replicated member list is current.
+
+        From then on, the list of members that an earlier run saved to disk is ignored.
         """
         self._directory.follow(members_in(self._replica.machine.system), complete=True)
         self._hear()
@@ -274,7 +284,11 @@ class Membership:
             self._links_check = asyncio.get_running_loop().call_later(LINKS_CHECK_S, self.update_links)
 
     def close(self) -> None:
-        """Ignore later timers and gossip events, because the node's links and its writing thread are being stopped."""
+        """Make this object ignore later timers and gossip events.
+
+        Called at shutdown, because handling them would need the node's peer connections and its disk thread, which are
+        being stopped.
+        """
         self._closed = True
 
     # ---- joining
@@ -300,11 +314,11 @@ class Membership:
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
     async def _refuse_copy(self, joiner: MemberInfo, deadline: float) -> None:
-        """Refuse a member's new address while the member still answers at its old one, since two copies could vote
-        twice.
+        """Refuse a joining node that runs on a copy of a member's data directory.
 
-        Also refuse a node that runs on a copy of the data directory from before the member's last change of address.
-        That copy lacks the member's later votes and writes.
+        One case is a member that joins from a new address while it still answers at its old one. The two processes
+        could vote twice. The other case is a copy that was made before the member's last change of address. Such a copy
+        lacks the member's later votes and writes.
         """
         if any(each.member == joiner and self.moves.is_left_behind(each) for each in self._sightings):
             raise MembershipRefused(_why_kept_out(joiner))
@@ -333,9 +347,10 @@ class Membership:
             self._record_not_alone = None
 
     def give_way(self) -> bool:
-        """Stop admitting joiners, so that this node can abandon its cluster and join another.
+        """Stop admitting new members, so that this single node can abandon its cluster and join another.
 
-        Returns False, and changes nothing, if a joiner has been admitted or a change is in progress.
+        Returns False, and changes nothing, if the cluster has ever had another member, or a change of members is in
+        progress.
         """
         self._gives_way = self._gives_way or (self.is_alone and not self.is_changing)
         return self._gives_way
@@ -378,9 +393,10 @@ class Membership:
     # ---- upgrades
 
     def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
-        """Return, by name, why each member that does not support the feature level ``level`` holds the cluster back.
+        """Return the members that keep the cluster from enabling the features of ``level``, each with the reason.
 
-        The result is empty once the cluster has reached that level.
+        The keys are member names, and a reason is for example that the member runs an older version. The result is
+        empty once the cluster has reached that level.
         """
         if self._replica.machine.feature_level >= level:
             return {}
@@ -388,7 +404,7 @@ class Membership:
         return lagging(self._replica.me, {*members, *self._replica.status().voters}, self._sightings, level)
 
     async def advance(self, deadline: float) -> None:
-        """As the leader, raise the feature level by one step, if all members support that step.
+        """As the leader, enable the cluster's next level of features, if the versions of all members support it.
 
         Also raises the cluster's size limit for values to this node's ``value_bytes_max``, if that is higher.
         """
@@ -424,10 +440,10 @@ class Membership:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this node has applied both the removal of its vote and its removal from the member list.
+        """Whether this node has been removed from the cluster: it has lost its vote, and is gone from the member list.
 
-        The loss of the vote alone is not enough. A node that was only demoted is promoted again. So is a node whose
-        removal was interrupted by a failure of the leader.
+        Losing the vote alone is not enough, because the node can still get it back. That happens if it was only
+        demoted, or if a failure of the leader interrupted its removal.
         """
         return self._replica.role() is Role.REMOVED and self._directory.row(self._replica.me) is None
 
@@ -440,7 +456,10 @@ class Membership:
         return name_in(identity) in self._leaving
 
     async def remove(self, name: str, deadline: float) -> None:
-        """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""
+        """As the leader, remove the node ``name`` from the voters and from the member list.
+
+        A node that has lost its data and rejoined can be listed under several identities. All of them are removed.
+        """
         self._require_leader()
         with self._marked_as_leaving(name):
             async with self._one_change(deadline) as progress:
@@ -452,7 +471,11 @@ class Membership:
                     await self._drop(identity, deadline, progress)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
-        """Remove one incarnation from the voters and from the directory."""
+        """Remove the member with exactly this ``identity`` from the voters and from the member list.
+
+        Unlike ``remove``, this keeps other members with the same name, such as the same node after it has rejoined with
+        an empty disk.
+        """
         async with self._one_change(deadline) as progress:
             await self._drop(identity, deadline, progress)
 
@@ -502,8 +525,10 @@ class Membership:
         return "This node timed out waiting for a leader to remove it; retry."
 
     async def _step_down_to_leave(self, deadline: float) -> None:
-        """Wait for the removals that were requested earlier, check that this node may leave, and transfer the
-        leadership.
+        """Prepare this leader for leaving the cluster, by transferring its leadership to another node.
+
+        It first waits for any removals that were requested earlier, and checks that the cluster can do without this
+        node.
         """
         async with self._one_change(deadline):
             await self._check_removal(self._replica.me, deadline)
@@ -544,10 +569,10 @@ class Membership:
             raise MembershipRefused(refusal)
 
     def _force_leave(self) -> None:
-        """Mark removed members that have failed as "left" in gossip, so that gossip stops trying to reach them.
+        """Mark removed members as "left" in gossip, so that gossip stops trying to reach them.
 
-        A member that died just before its removal is still alive in gossip. It is marked later, once gossip reports it
-        as failed.
+        This works only for members that gossip reports as failed. A member that died just before its removal still
+        counts as alive there, so it is marked by a later call.
         """
         removed = [each for each in self._sightings if each.member.identity in self._removed]
         self._removed = {each.member.identity for each in removed if each.status not in (Status.FAILED, Status.LEFT)}
@@ -559,8 +584,9 @@ class Membership:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a membership change is in progress. The autopilot must then wait, or it could promote a half-removed
-        member.
+        """Whether a membership change is in progress.
+
+        The autopilot must wait meanwhile. Otherwise it could give the vote back to a member that is being removed.
         """
         return self._change.locked()
 
@@ -585,7 +611,9 @@ class Membership:
         return {status.me} | {node for node in answering if self._links.is_up(node)}
 
     def _awaited(self) -> set[NodeId]:
-        """Return the peers that are neither known to be alive nor dead, because this leader was only just elected."""
+        """Return the peers that have not had time to answer this newly elected leader, so that they may be alive or
+        dead.
+        """
         peers = self._replica.status().peers
         return {node for node, peer in peers.items() if not peer.has_answered and peer.last_contact_s < LIVE_S}
 
@@ -611,7 +639,8 @@ class Membership:
     async def _one_change(self, deadline: float) -> AsyncIterator[Progress]:
         """Run the ``with`` block as the only membership change, after all earlier changes have finished.
 
-        That includes changes that are still in the log after a timeout, or from a former leader.
+        It also waits for changes that no caller is waiting for any more, but that are still pending in the Raft log.
+        Those come from requests that timed out, or from a former leader.
         """
         try:
             async with asyncio.timeout(max(0.0, deadline - self._clock.now())):

@@ -1,16 +1,19 @@
-"""Distinguishes a member's current data directory from an old copy that stayed at its former address.
+"""Keeps an outdated copy of a member's data directory from acting as that member.
 
-Such a copy lacks the member's later votes and writes. If it boots while the member is down, it could form a majority
-that loses acknowledged writes. So a data directory counts its *moves*, the changes of its Raft address, and gossip
-carries the count. Each peer records the last move of every member in ``moves.json``.
+Such a copy is left behind when an operator moves a node to a new address by copying its data. It lacks the member's
+later votes and writes. If it boots while the real member is down, it could form a majority that loses acknowledged
+writes.
+
+To tell the two apart, each data directory counts its *moves*, the changes of its Raft address, and gossip carries that
+count. Each peer records the last move of every member in ``moves.json``. From then on, it accepts the member at another
+address only with a higher count. So it never connects to the old copy, which gets neither votes nor entries from it.
 
 Invariants: a node's count is on disk before it is announced. A peer records a move only once the replicated member list
-has the new address, so a duplicate that the cluster has refused cannot lock out the original node. From then on, the
-peer accepts another address for that member only with a higher count. It never connects to the old copy, which
-therefore gets neither votes nor entries from it.
+has the new address, so a copy that the cluster has refused cannot lock out the original node.
 
-A node that announces no count is accepted at any address. Versions before 0.17 announce no count. A node whose file is
-missing or damaged announces none either, until the cluster has accepted it and it has learnt its count from its peers.
+A node that announces no count is accepted at any address. Versions before 0.17 announce no count. Neither does a node
+whose ``moves.json`` is missing or damaged, until the cluster has accepted it and it has learnt its count from its
+peers.
 """
 
 from __future__ import annotations
@@ -51,7 +54,9 @@ class Moves:
     """
 
     def __init__(self, me: MemberInfo, stored: Mapping[str, Move]) -> None:
-        """Count a move if this node's Raft address differs from the ``stored`` one."""
+        """Load the ``stored`` changes of address. If this node's Raft address has changed since, count that as one
+        more.
+        """
         self._me = me
         self._peers = {identity: move for identity, move in stored.items() if identity != me.identity}
         self.on_change: Callable[[], None] = lambda: None
@@ -77,17 +82,19 @@ class Moves:
         return [MemberInfo(node, name_in(node), move.rest, move.raft) for node, move in self._peers.items()]
 
     def is_left_behind(self, seen: Sighting) -> bool:
-        """Whether the node that gossip reports runs on a copy of a data directory from before the member's last change
-        of address.
+        """Whether the node ``seen`` in gossip is running on an outdated copy of a member's data directory.
+
+        That is a copy which stayed behind when the member moved to a new address.
         """
         last = self._peers.get(seen.member.identity)
         return last is not None and last.supersedes(seen.member.raft, seen.moves)
 
     def follow(self, rows: Iterable[MemberInfo], seen: Iterable[Sighting]) -> None:
-        """Record the changes of address that the cluster has accepted into its member list, ``rows``.
+        """Record the members' changes of address, once the cluster has accepted them.
 
-        ``rows`` must be up to date. Rows that are replayed from the log after a restart may be older than a change that
-        is already recorded.
+        ``rows`` is the replicated member list, and ``seen`` is what gossip reports. ``rows`` must be up to date. While
+        the log is being replayed after a restart, it may still have addresses from before a change that is already
+        recorded.
         """
         by_addresses = {each.member: each for each in seen}
         peers = {}
@@ -110,9 +117,10 @@ class Moves:
         return 0 if has_moved_uncounted else last.count
 
     def recover_own_count(self, recorded: Iterable[Move]) -> None:
-        """Restore this node's lost count of address changes from what its peers have ``recorded`` about it.
+        """Restore this node's count of its own address changes, after the file with that count was lost.
 
-        Call this only once the cluster has accepted this node.
+        ``recorded`` is this node's last change of address as each peer has recorded it. Call this only once the cluster
+        has accepted this node.
         """
         self.own_count = max((move.count_at(self._me.raft) for move in recorded), default=0)
         self.on_change()
@@ -148,8 +156,9 @@ def load_moves(directory: Path, me: MemberInfo) -> Moves:
 
 
 def save_own_move(directory: Path, moves: Moves, files: Files) -> None:
-    """Write this node's count of address changes durably, before it is announced. If that fails, no count is
-    announced.
+    """Save to disk how often this node's address has changed. This must happen before gossip announces that count.
+
+    If saving fails, the node announces no count.
     """
     if moves.is_saved:
         return

@@ -1,11 +1,12 @@
 """Decides to which nodes this node connects. It does no I/O.
 
-A link carries messages one way, so a node can answer only the peers to which it has connected itself. Connecting only
-to the nodes in its own member list is not enough. A node that was cut off during a join does not list the new member,
-which may be the leader by now, or may need this node's vote. So a node also connects to its *callers*: the nodes that
-have connected to it and passed the cluster's handshake.
+A Raft connection carries messages in one direction only, so a node can answer a peer only by connecting to it in turn.
+Connecting just to the nodes in its own member list is not enough. A node that was cut off during a join does not list
+the new member, which may be the leader by now, or may need this node's vote. So a node also connects to its *callers*:
+the nodes that have connected to it and passed the cluster's handshake.
 
-Invariant: gossip only supplies a caller's address. A link grants no vote, since Raft takes the voters from its log.
+Invariant: gossip is used only to look up a caller's address. A connection gives no node a vote, since Raft takes the
+voters from its log.
 """
 
 from __future__ import annotations
@@ -30,7 +31,11 @@ class PeerAddresses:
         """The address of each former member, and the time until which it is dialled."""
 
     def update(self, members: Mapping[NodeId, str], callers: Mapping[NodeId, str], now: float) -> dict[NodeId, str]:
-        """Return the addresses to connect to, by node. If they include non-members, call this again after a while."""
+        """Return the Raft addresses to which this node should connect, keyed by node.
+
+        ``callers`` are the nodes that have connected to this one. The result may include nodes that are not
+        ``members``. Those are only temporary, so the caller must then repeat this call after a while.
+        """
         for node, address in self._members.items():
             if node not in members:
                 self._former[node] = (address, now + FORMER_ADDRESS_KEPT_S)

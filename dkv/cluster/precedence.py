@@ -1,11 +1,11 @@
-"""Decides whether a node abandons the cluster that it founded, to join another one that lists it as a member.
+"""Decides whether a node abandons the cluster that it created, to rejoin its original cluster. It does no I/O.
 
-That happens when a founder loses its disk and is started again with its original command line. It founds a new cluster,
-while the other members keep running or come back later. This module does no I/O.
+The case arises when a cluster's first node loses its disk, and is started again with its original command line. It then
+creates a new, empty cluster, while the other members keep running or come back later.
 
 Invariant: a cluster is abandoned (*gives way*) only if it has never had a second member. The other cluster must have
-other members, a leader, and an earlier incarnation of this node in its member list, at the same address. So of any two
-clusters at most one gives way, and never one whose data several nodes hold.
+other members and a leader, and must list this node's previous identity at the same address. So two clusters never both
+give way, and data that several nodes hold are never abandoned.
 """
 
 from __future__ import annotations
@@ -33,13 +33,17 @@ class Move(msgspec.Struct, frozen=True):
     count: int
 
     def count_at(self, raft: str) -> int:
-        """Return the member's count of address changes, given that it now runs at the Raft address ``raft``."""
+        """Return the member's total number of address changes, given that it now runs at the Raft address ``raft``.
+
+        That is the recorded ``count``, plus one if ``raft`` differs from the recorded address.
+        """
         return self.count if raft == self.raft else self.count + 1
 
     def supersedes(self, raft: str, count: int | None) -> bool:
-        """Whether a process of this member is an outdated copy from before this change of address.
+        """Whether a process that claims to be this member runs on an outdated copy of its data directory.
 
-        ``raft`` is the process's Raft address, and ``count`` is the number of address changes that it announces.
+        ``raft`` is the process's Raft address, and ``count`` is the number of address changes that it announces. It is
+        outdated if it is not at the recorded address, and its count shows no newer change.
         """
         return raft != self.raft and count is not None and count <= self.count
 
@@ -79,11 +83,11 @@ class Nodes(msgspec.Struct, frozen=True):
 
 
 class Ours(NamedTuple):
-    """This node and its own cluster, as input for ``judge``.
+    """Facts about this node and its own cluster, from which ``judge`` decides whether to join another cluster.
 
-    ``cluster``: the cluster's id, empty for a node that has founded nothing yet.
-    ``alone``: whether this node founded the cluster and has never admitted another member.
-    ``new``: whether this very process founded the cluster, and so has held its address since before the founding.
+    - ``cluster``: the id of this node's cluster, or "" if it has not created one yet.
+    - ``alone``: this node created the cluster, and has never admitted another member.
+    - ``new``: the cluster was created by the running process, so this node has had its address since before then.
     """
 
     me: MemberInfo
@@ -93,8 +97,9 @@ class Ours(NamedTuple):
 
 
 class Step(StrEnum):
-    """What this node does about another cluster. ``WAIT`` means that the cluster lists this node, but cannot admit it
-    now.
+    """What this node does after finding another cluster at its peers' addresses.
+
+    ``WAIT`` means that the other cluster lists this node as a member, but cannot admit it at the moment.
     """
 
     JOIN = "join"
@@ -112,10 +117,10 @@ class Judgement(NamedTuple):
 
 
 def judge(ours: Ours, theirs: Nodes) -> Judgement:
-    """Decide whether this node abandons its own cluster and joins the other one.
+    """Decide whether this node abandons its own cluster and joins another cluster that it has found.
 
-    ``theirs`` is the reply to ``GET /nodes`` from the other cluster's leader, or from another of its members if that
-    member knows of no leader.
+    ``theirs`` is that cluster's reply to ``GET /nodes``. It must come from the leader, unless the answering member
+    knows of no leader.
     """
     me = ours.me
     former = next((each for each in theirs.members if each.id == me.name and each.identity != me.identity), None)

@@ -37,11 +37,16 @@ class Former(NamedTuple):
     identity: str = ""
     cluster: str = ""
     damaged_group: int | None = None
-    """The Raft group that lost entries or its checkpoint, if no term or vote was lost (``Damaged.group``)."""
+    """If the damage is confined to one Raft group's log entries or checkpoint, that group (``Damaged.group``).
+
+    It is None if a term or a vote may have been lost too.
+    """
 
 
 class Others(NamedTuple):
-    """The names of the other members that this node knows of, classified by how they answered its request."""
+    """The names of the other members, grouped by how they answered when the damaged node asked for the
+    cluster's state.
+    """
 
     serving: Collection[str] = ()
     refusing: Collection[str] = ()
@@ -64,11 +69,14 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Step(StrEnum):
-    """What the damaged node does next.
+    """What a node does next after it has found damage in its data.
 
-    ``JOIN``: set the data aside, and join under a new identity. ``WAIT``: ask again later.
-    ``STOP``: the cluster has removed this node. A healthy node would not rejoin by itself either.
-    ``GO_ON``: the damage is only in a replica that has moved to other nodes, so this node keeps its identity.
+    - ``JOIN``: move the damaged data aside, and rejoin the cluster under a new identity.
+    - ``WAIT``: ask the cluster again later.
+    - ``STOP``: stay out, because the cluster has removed this node. An undamaged node would not rejoin by itself
+      either.
+    - ``GO_ON``: continue under the same identity, because the damage is only in a replica that has since moved to other
+      nodes.
     """
 
     JOIN = "join"
@@ -90,7 +98,7 @@ class Readmission(NamedTuple):
 
 
 def unanswered(others: Others) -> Readmission:
-    """Return the decision to wait, for the case that no member has reported the state of the cluster to this node."""
+    """Return the decision that a damaged node must wait, because no other member has told it the cluster's state."""
     if not any(others):
         text = "it knows of no other member, so its directory may hold the only copy of the data"
         return Readmission(Step.WAIT, f"{text}. {_MEANWHILE} Stop it; {_RESTORE}")
@@ -112,7 +120,10 @@ def _names(names: Collection[str]) -> str:
 
 
 def concerns(former: Former, nodes: Nodes) -> bool:
-    """Whether the member list ``nodes`` comes from this node's cluster, or from the cluster that has replaced it."""
+    """Whether the member list ``nodes`` is relevant to the damaged node ``former``.
+
+    It is if it comes from that node's own cluster, or from a cluster that has replaced it through ``dkv recover``.
+    """
     if not former.cluster:
         return _listed(former, nodes) is not None
     return nodes.cluster == former.cluster or replaces(nodes.cluster, former.cluster)
@@ -124,10 +135,10 @@ def _listed(former: Former, nodes: Nodes) -> Listed | None:
 
 
 def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others) -> Readmission:
-    """Decide what the damaged node does.
+    """Decide whether a node with damaged data may rejoin its cluster.
 
-    ``nodes`` is an answer to ``GET /nodes`` for which ``concerns`` is true. ``groups`` is the leader's list of Raft
-    groups, and empty if the leader's version has only one group.
+    ``nodes`` is a reply to ``GET /nodes`` from that cluster or its replacement (see ``concerns``). ``groups`` is the
+    leader's list of Raft groups. It is empty if the leader's version does not support several groups.
     """
     if former.cluster not in ("", nodes.cluster):
         text = f"dkv recover has replaced its cluster by {nodes.cluster}"
@@ -150,10 +161,11 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
 
 
 def _survives_without(group: Group, name: str, healthy: Collection[str]) -> bool:
-    """Return whether the group can do without the node ``name``.
+    """Return whether a Raft group keeps its data and its quorum if the node ``name`` discards its replica.
 
-    It can if that node holds no replica of it, or if it has a leader and a healthy majority. During a change of voters,
-    a majority of either the old or the new voters is enough, because the leader may be using either set.
+    That is so if the node has no replica of the group, or if the group has a leader and a ``healthy`` majority. During
+    a change of voters, a majority of either the old or the new voters is enough, because the leader may be using either
+    set.
     """
     before = [node for node in group.hosts if node not in group.adding]
     if name not in group.hosts:

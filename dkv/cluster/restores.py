@@ -1,14 +1,18 @@
-"""Decides whether a restored single node *yields*: refuses requests in favour of a related cluster. It does no I/O.
+"""Decides whether a node that was restored from a backup must stop serving (*yield*). It does no I/O.
 
-Each ``dkv restore`` makes a new cluster. Restoring on every node, or on one node while the original cluster still runs,
-would thus give clients several stores behind one list of addresses. ``dkv.node.yielding`` finds these related clusters
-(*rivals*).
+Each ``dkv restore`` makes a new cluster of one node. An operator may restore on every node, or on one node while the
+original cluster still runs. Clients would then reach several different stores through one list of addresses. To prevent
+that, a restored node refuses requests in favour of such a related cluster (a *rival*). ``dkv.node.yielding`` finds the
+rivals.
 
-Invariants: a cluster with a second member never yields. Among restored single nodes that see each other, exactly one
-ends up serving. A node yields whenever a node of the original cluster, or of a related cluster with several members,
-answers. That cluster need not have a leader, since its other nodes may be rebooting. So the node makes the same
-decision after its own restart. A node that yields to another restored cluster does not resume serving merely because
-that cluster is unreachable.
+Invariants:
+
+- A cluster with a second member never yields.
+- Among restored single nodes that see each other, exactly one ends up serving.
+- A restored node yields if any node of the original cluster answers, or any node of a related cluster with several
+  members. That cluster need not have a leader, since its other nodes may be rebooting. So the restored node makes the
+  same decision after its own restart.
+- A node that yields to another restored cluster does not resume serving merely because that cluster is unreachable.
 """
 
 from __future__ import annotations
@@ -22,8 +26,9 @@ import msgspec
 from dkv.cluster.identity import is_origin_of
 
 RESUME_S: Final = 10.0
-"""A restored node that yields to the original cluster serves again once all its nodes have been silent for
-this long.
+"""How long the original cluster must be unreachable before a node that was restored from its data starts serving.
+
+As long as any node of the original cluster answers, the restored node refuses requests.
 """
 
 
@@ -39,10 +44,10 @@ class LoneRestore(msgspec.Struct, frozen=True):
 
 
 class Rival(NamedTuple):
-    """The status that a node of a related cluster reports: the original cluster, or another one made from its data.
+    """The status of a node in a cluster that competes with this restored node's cluster.
 
-    A node reports ``restore`` only once it ``has_started``. Until then it is unknown whether it is alone in its
-    cluster.
+    That is the original cluster, or another cluster that was made from its data. ``restore`` is set if the node is a
+    restored node that is still alone in its cluster. That is known only once ``has_started`` is true.
     """
 
     cluster: str
@@ -62,11 +67,11 @@ class YieldRule:
         self._answered_at = -inf
 
     def decide(self, writes: int, rivals: Sequence[Rival], now: float, *, is_gone: bool = False) -> None:
-        """Update ``yields_to``, given this node's count of writes, and the nodes of related clusters that have just
-        answered.
+        """Decide whether this restored node serves, or defers to a related cluster, and update ``yields_to``.
 
-        ``is_gone`` says that every address of the cluster to which this node yields has answered, and none of them
-        belongs to that cluster any more.
+        ``writes`` is the number of writes that this node has accepted. ``rivals`` are the nodes of related clusters
+        that have just answered. ``is_gone`` says that the cluster to which this node has been deferring no longer
+        exists: all its addresses have answered, but none as a member of it.
         """
         established = [rival.cluster for rival in rivals if self._is_established(rival)]
         lone = {rival.cluster: rival.restore for rival in rivals if rival.restore is not None}
@@ -86,18 +91,20 @@ class YieldRule:
     def _is_established(self, rival: Rival) -> bool:
         """Whether ``rival`` belongs to the original cluster, or to a cluster with several members.
 
-        Such a cluster never yields to this node, so this node yields to it, however many writes it has accepted itself.
+        Such a cluster never stops serving in favour of this restored node. So this node must stop serving instead, no
+        matter how many writes it has accepted.
         """
         has_other_members = rival.has_started and rival.restore is None
         return has_other_members or is_origin_of(rival.cluster, self._cluster)
 
     def _candidates(self, lone: dict[str, LoneRestore], gone: str) -> list[str]:
-        """Return the restored single-node clusters among which the serving one is chosen.
+        """Return the restored single-node clusters from which the one that keeps serving is chosen.
 
-        The list is empty if the cluster that serves is unreachable.
+        ``lone`` has the status of each such cluster. Normally the candidates are those that serve at present. If none
+        does, all are candidates. That can happen because the nodes compare counts of writes that keep changing, so two
+        nodes may each defer to the other.
 
-        The counts of writes change while the nodes compare them, so two nodes may yield to each other. The choice is
-        then made again.
+        The list is empty if they defer to a restored cluster that is unreachable, and so may still be serving.
         """
         if serving := [cluster for cluster, each in lone.items() if not each.yields_to]:
             return serving

@@ -1,11 +1,10 @@
 """Moves a node's data into a subfolder, so that the node can join a cluster as a new member without losing them.
 
-``Node`` does so when it abandons its own cluster for an older one (``founding``), and when its data are damaged
-(``mending``).
+A node does so when it abandons its own cluster for an older one (``founding``), and when its data are damaged
+(``mending``). A subfolder is used because the data directory may be a mount point, which cannot be renamed.
 
-The files go into a subfolder because the data directory may be a mount point, which cannot be renamed. Invariant:
-``begin`` records the move in the file ``PLAN``, and from then on every start calls ``finish`` first. So whenever the
-node is killed, it belongs wholly to one cluster or to the other.
+The move is crash-safe. ``begin`` records it in the file ``PLAN``, and from then on every start of the node calls
+``finish`` first. So no matter when the node is killed, it never runs with only a part of its old data.
 """
 
 from __future__ import annotations
@@ -29,35 +28,39 @@ from dkv.runtime.files import OS_FILES, Files, replace_file
 
 PLAN: Final = "set-aside.json"
 RECORD: Final = "about.json"
-"""The name that the ``PLAN`` file gets in the subfolder, once the data have been moved."""
+"""The file that describes a subfolder of old data. It is the former ``PLAN`` file, renamed when the move was
+finished.
+"""
 
 FOLDER: Final = "set-aside-"
 
 DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, CLOSED_PREFIX)
-"""The name prefixes of the files that are moved into the subfolder.
+"""The name prefixes of the files that are moved into a subfolder when a node sets its data aside.
 
-Other files are independent of the cluster, or are not dkv's (``lost+found``). Gossip's file of known members is not
-moved either, so a node that is started on the subfolder for inspection does not contact the other nodes.
+All other files stay, because they are independent of the cluster, or are not dkv's (``lost+found``). Gossip's file of
+known members stays too. So a node that an operator starts on the subfolder, to inspect the data, does not contact the
+other nodes.
 """
 
 DAMAGED_KEPT: Final = 2
-"""How many folders of damaged data are kept.
+"""How many subfolders of damaged data a node keeps after it has rejoined its cluster.
 
-A healthy majority had all of those data, so the folders are only for diagnosis. They must not fill up a disk that keeps
-failing.
+They are only for diagnosis, since a healthy majority of the nodes had all of those data. The limit keeps a disk that
+fails repeatedly from filling up.
 """
 
 log = logging.getLogger(__name__)
 
 
 class SetAside(msgspec.Struct, frozen=True, kw_only=True):
-    """The plan to set data aside, and afterwards the record of it.
+    """Describes a move of a node's old data into a subfolder. It is written before the move, and kept afterwards.
 
-    ``cluster``: the cluster that the data belong to. ``elder``: the cluster that the node is to join.
-    ``keys``: the number of keys in the abandoned cluster, all written while this node knew of no other cluster. None
-    for damaged data.
-    ``at``: the time, in ISO 8601.
-    ``identity``, ``damage``: only for damaged data, the node's former identity and what was damaged.
+    - ``cluster``: the cluster that the data belong to.
+    - ``elder``: the cluster that the node is to join.
+    - ``keys``: if the node abandons a cluster of its own, the number of keys in it. All were written while the node
+      knew of no other cluster. None for damaged data.
+    - ``at``: the time, in ISO 8601.
+    - ``identity``, ``damage``: only for damaged data, the node's former identity and what was damaged.
     """
 
     node: str
@@ -75,12 +78,15 @@ class SetAside(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def begin(data_dir: Path, plan: SetAside, files: Files = OS_FILES) -> None:
-    """Record the plan for ``finish``. Durable on return; raises ``OSError``."""
+    """Record on disk that the node's data are to be moved into a subfolder. ``finish`` does the move.
+
+    The record is durable on return. Raises ``OSError``.
+    """
     replace_file(files, data_dir / PLAN, msgspec.json.encode(plan))
 
 
 def finish(data_dir: Path, files: Files = OS_FILES) -> None:
-    """Carry out the recorded plan, if there is one. Raises ``StartupError``.
+    """Move the node's data into a subfolder, if ``begin`` has recorded such a move. Raises ``StartupError``.
 
     Call this with the directory's lock held, before the node opens its log.
     """
@@ -119,7 +125,11 @@ def finish(data_dir: Path, files: Files = OS_FILES) -> None:
 
 
 def _prune(data_dir: Path, newest: Path, files: Files) -> None:
-    """Delete older folders of damaged data: those beyond ``DAMAGED_KEPT``, and more if a new copy needs the space."""
+    """Delete old subfolders of damaged data, so that at most ``DAMAGED_KEPT`` remain.
+
+    More are deleted if the disk would otherwise lack the space for the fresh copy of the data that the node fetches
+    from the cluster.
+    """
     older = [folder for folder, _ in damaged(data_dir) if folder != newest]
     needed_bytes = sum(path.stat().st_size for path in newest.iterdir()) + default_reserve_bytes(data_dir)
     while older and (len(older) >= DAMAGED_KEPT or files.free_bytes(data_dir) < needed_bytes):
@@ -130,21 +140,25 @@ def _prune(data_dir: Path, newest: Path, files: Files) -> None:
 
 
 def damaged(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
-    """Return the folders of ``list_all`` that were set aside for damage, oldest first."""
+    """Return the subfolders in which the node has kept damaged data, each with its description, oldest first."""
     return sorted((each for each in list_all(data_dir) if each[1].damage), key=lambda each: each[1].at)
 
 
 def room_advice(data_dir: Path) -> str:
-    """Return advice for a full disk, which names the folders of damaged data that may be deleted. Empty if none.
+    """Return advice for a full disk: which subfolders of old, damaged data may be deleted. Returns "" if there are
+    none.
 
-    The data of a cluster that was abandoned for an older one are not named, since no other node has them.
+    A subfolder with the data of a cluster that this node has abandoned is never suggested, since no other node has
+    those data.
     """
     folders = ", ".join(str(folder) for folder, _ in damaged(data_dir))
     return folders and f"To make room, move or delete {folders}: damaged data, which the cluster does not need"
 
 
 def with_room_advice(failure: str, data_dir: Path) -> str:
-    """Return the message ``failure``, followed by ``room_advice`` if the disk is nearly full."""
+    """Return the error message ``failure``. If the disk is nearly full, append advice on which old data may
+    be deleted.
+    """
     with suppress(OSError):
         if OS_FILES.free_bytes(data_dir) < default_reserve_bytes(data_dir) and (advice := room_advice(data_dir)):
             return f"{failure.rstrip('.')}. {advice}."
@@ -172,6 +186,9 @@ def list_all(data_dir: Path) -> Sequence[tuple[Path, SetAside]]:
 
 
 def how_to_look(folder: Path, plan: SetAside) -> str:
-    """Return the command that serves the data in ``folder``, on free loopback ports that no other node knows."""
+    """Return a ``dkv serve`` command with which an operator can inspect the old data in ``folder``.
+
+    The command uses free loopback ports, so that no other node finds it.
+    """
     anywhere = "--rest 127.0.0.1:0 --gossip 127.0.0.1:0 --raft 127.0.0.1:0"
     return f"dkv serve --id {plan.node} --data-dir {folder} {anywhere}"

@@ -1,9 +1,11 @@
-"""The rules for raising a cluster's feature level once all members run a newer version.
+"""The rules for enabling new features in a cluster once all its members run a newer version.
 
 The *feature level* (``dkv.kv.features``) says which kinds of log entries and files all members can read. The leader
 raises it when every member and voter is alive in gossip and supports the new level. A dead member holds the level back,
-since it may come back with any version. From then on older versions are not admitted, and each node that has applied
-the level raises the format number of its log, so that older versions cannot open the log.
+since it may come back with any version.
+
+Once the level is raised, older versions are locked out. They are not admitted to the cluster, and each node raises the
+format number of its log, so that they cannot open it.
 """
 
 from __future__ import annotations
@@ -18,14 +20,19 @@ from dkv.kv import features
 from dkv.raft.contracts import DiskFull, NodeId
 
 RETRY_TURNS = 1000
-"""How many calls of ``FileFormat.follow`` are skipped after an attempt to raise the format found the disk full."""
+"""The delay before retrying an upgrade of the log's file format that failed on a full disk.
+
+It is counted in calls of ``FileFormat.follow``.
+"""
 
 
 def lagging(
     me: NodeId, members: Iterable[NodeId], sightings: Iterable[Sighting], level: int = features.LATEST
 ) -> Mapping[str, str]:
-    """Return, by name, why each member that is not known to support the feature level ``level`` holds the
-    cluster back.
+    """Return the members that keep the cluster from enabling the features of ``level``, each with the reason.
+
+    The keys are member names. A member is listed unless gossip shows that it is alive and runs a version that supports
+    the level.
     """
     alive = {seen.member.identity: seen for seen in sightings if seen.is_alive}
     found: dict[str, str] = {}
@@ -55,7 +62,10 @@ class Machine(Protocol):
 
 
 class FileFormat:
-    """Raises the format of the node's log to the cluster's feature level. The Raft host calls ``follow`` regularly."""
+    """Upgrades the format number of the node's log when the cluster enables new features.
+
+    Older versions of dkv then refuse to open the log. The Raft loop calls ``follow`` regularly.
+    """
 
     def __init__(
         self,

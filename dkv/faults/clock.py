@@ -1,10 +1,11 @@
 """Injected clock faults: jumps and wrong rates of the monotonic clock and the wall clock.
 
-A faulty clock is a linear function of the true one, and each change starts a new function from the current value.
+A faulty clock is a linear function of the true time. Each new fault starts a new such function from the clock's current
+value.
 
-Invariant: the monotonic clock never goes backwards. After a backward jump it stands still until the function has caught
-up, whereas the wall clock simply jumps. Healing resets the wall clock at once. The monotonic clock keeps its offset,
-because removing that would be another jump.
+Invariant: the monotonic clock never goes backwards. If it is told to jump back by 5 s, it stands still for 5 s instead.
+The wall clock really jumps. When the faults are removed, the wall clock returns to the true time at once. The monotonic
+clock keeps its offset, because removing that would be another jump.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from dkv.faults.bodies import understood
 from dkv.runtime.clock import Clock, MonotonicClock
 
 JUMP_S_MAX = 86_400.0
-"""The largest jump of the monotonic clock: a day, far beyond every timeout. After a backward jump, that clock stands
-still for as long as the jump was.
+"""The largest jump of the monotonic clock that a test may inject: a day, which is far beyond every timeout.
+
+The monotonic clock cannot go backwards, so a backward jump makes it stand still for that long instead.
 """
 
 WALL_JUMP_S_MAX = 1e9
@@ -66,10 +68,11 @@ class FaultyClock:
         # The linear function and its lower bound share one tuple, so that other threads see them change together.
         self._course = _Line(start := true.now(), start, 1.0), float("-inf")
         self.now: Callable[[], float] = partial(true.now)
-        """The function that returns this clock's time. It is always the same object, because callers may keep it.
+        """The function that returns this clock's time.
 
-        Each round of Raft's processing reads the time dozens of times. So until the first fault, this calls the true
-        clock with no interpreted code in between.
+        Raft reads the time dozens of times in each iteration, so this must be fast. Until the first fault is injected,
+        it is a ``partial`` that calls the true clock without running any Python code. A fault then changes that
+        ``partial`` in place, because callers may have kept a reference to it.
         """
 
     def _drifted_now(self) -> float:
@@ -78,8 +81,9 @@ class FaultyClock:
         return max(floor, line.at(self._true.now()))
 
     def until(self, due: float) -> float:
-        """Return the real seconds until this clock shows ``due``. The result is valid until the next call of
-        ``drift``.
+        """Return how many real seconds will pass until this clock shows the time ``due``.
+
+        The result becomes wrong if another clock fault is injected (``drift``).
         """
         line, floor = self._course
         return 0.0 if due <= floor else max(0.0, (due - line.at(self._true.now())) / line.rate)
@@ -112,7 +116,10 @@ class FaultyWall:
         """``true`` returns the real seconds since the epoch, like ``time.time``."""
         self._true = true
         self._line = _Line(true(), 0.0, 0.0)
-        """The offset from the true time. Storing an offset lets this clock follow when the machine's clock is set."""
+        """This clock's offset from the true time, as a linear function.
+
+        An offset is stored instead of an absolute time, so that this clock also changes if the machine's clock is set.
+        """
 
     def now(self) -> float:
         """Seconds since the epoch, as this node sees them."""
@@ -147,7 +154,11 @@ class ClockFaults:
         self.on_change: list[Callable[[], None]] = []
 
     def set(self, document: dict[str, Any]) -> None:
-        """Handle ``PUT /faults/clock``. An omitted clock returns to its true rate. Raises ``BadRequest``."""
+        """Handle ``PUT /faults/clock``. Raises ``BadRequest``.
+
+        The body can have faults for the monotonic clock and for the wall clock. A clock that it omits runs at the
+        normal rate again.
+        """
         body = understood(document, _Body)
         self.monotonic.drift(body.monotonic.jump_s, body.monotonic.rate)
         self.wall.drift(body.wall.jump_s, body.wall.rate)

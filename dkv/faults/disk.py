@@ -2,13 +2,13 @@
 
 All of a node's writes pass through ``FaultyFiles``. The faults are the fields of ``DiskState``:
 
-- ``volatile`` keeps writes in this process's memory until they are fsynced, so that SIGKILL acts as a power cut. The
-  next start finds no byte that was not fsynced, and no rename whose directory was not. An orderly stop (``flush``)
-  writes the rest out, as an operating system would.
+- ``volatile`` keeps writes in this process's memory until they are fsynced, so that SIGKILL acts as a power cut. It
+  loses all data that were not fsynced, and all renames whose directory was not fsynced. An orderly stop (``flush``)
+  writes everything out, as an operating system would.
 - ``torn`` imitates a real disk, which may keep any part of unflushed data. A prefix of each unflushed write reaches the
-  disk at once, with a length that is not a multiple of a sector. At random, the rest may follow at the next write. A
-  power cut then leaves earlier writes whole or partial, and the newest partial. Flushed data stays, and bytes outside a
-  write never change.
+  disk at once, with a length that is not a multiple of a sector. At random, the rest may follow at the next write.
+  After a power cut, the newest write is thus partial, and each earlier one is whole or partial. Flushed data stay, and
+  bytes outside a write never change.
 - ``full`` refuses every write, even over existing bytes, as copy-on-write file systems do.
 - ``io_error`` refuses new files, writes, renames and flushes, but not reads or deletions. A failed flush has flushed
   nothing.
@@ -38,10 +38,12 @@ _log = logging.getLogger("dkv.faults")
 
 
 class Renames:
-    """Renames whose directory has not been fsynced, oldest first. The program sees them, but a power cut undoes them.
+    """Simulates renames that are not durable yet, because their directory has not been fsynced. Does no I/O.
 
-    Creations and deletions count as durable at once, because a file that appears or vanishes too early is the harder
-    case for recovery. This class does no I/O.
+    The program already sees the new names, but a simulated power cut undoes the renames. They are kept oldest first.
+
+    Creating and deleting a file are not delayed in this way. For those, taking effect early is the harder case for the
+    node's crash recovery.
     """
 
     def __init__(self) -> None:
@@ -61,7 +63,10 @@ class Renames:
         return path
 
     def seen(self, directory: Path, names: Iterable[str]) -> list[str]:
-        """Translate the ``names`` on disk in ``directory`` to those that the program sees."""
+        """Return the listing of ``directory`` that the program should see, given the real ``names`` on disk.
+
+        The two differ by the renames that have not been carried out on disk yet.
+        """
         visible = set(names)
         for old, new in self._pending:
             if old.parent == directory:
@@ -75,8 +80,9 @@ class Renames:
         return self._take({new for _, new in self._pending if new.parent == directory})
 
     def take_of(self, path: Path) -> list[tuple[Path, Path]]:
-        """Remove and return the renames from or to ``path``, and all renames that are linked to those by a
-        shared name.
+        """Remove and return the pending renames that involve ``path``, directly or through a chain.
+
+        For example, after the renames a to b and b to c, both are returned for the path a.
         """
         names = {path}
         for _ in self._pending:
@@ -98,10 +104,11 @@ ReadAt = Callable[[int, int], bytes]
 
 
 class Unflushed:
-    """One file's unflushed writes, in order. Reads see them, as they would see the page cache.
+    """One file's writes that are held in memory because they were not flushed yet, in order.
 
-    A list suffices, because there are few at a time: the writes of one commit, or a checkpoint's blocks. ``size_bytes``
-    begins as the size on disk, and then tracks the size that the program sees.
+    Reads see these writes, as they would through the page cache. ``size_bytes`` is the file's size as the program sees
+    it, including these writes. A plain list is fast enough, because there are few at a time: the writes of one commit,
+    or a checkpoint's blocks.
     """
 
     def __init__(self, size_bytes: int) -> None:
@@ -115,8 +122,10 @@ class Unflushed:
         self.size_bytes = max(self.size_bytes, offset + len(data))
 
     def read(self, offset: int, size_bytes: int, read_base: ReadAt) -> bytes:
-        """Read the file with all unflushed writes applied. Bytes that torn writes left on disk beyond the old size are
-        ignored.
+        """Read the file as the program should see it, with all unflushed writes applied.
+
+        ``read_base`` reads the real file. Simulated torn writes may have made that file longer, and those extra bytes
+        are ignored.
         """
         end = min(offset + size_bytes, self.size_bytes)
         if end <= offset:
@@ -147,8 +156,9 @@ class RawFile(Protocol):
 
 
 class FaultyFile:
-    """One file on a faulty disk. While the disk is volatile, writes stay in memory until ``sync``.
+    """One file on a simulated faulty disk.
 
+    While the fault ``volatile`` is set, writes stay in memory until ``sync``, so that killing the process loses them.
     ``write_at`` and ``sync`` raise the injected faults as ``OSError``.
     """
 
@@ -185,7 +195,10 @@ class FaultyFile:
                 self._disk.tear(self._raw, offset, data)
 
     def sync(self) -> None:
-        """Make all changes durable. The real fsync is called too, so that the real disk still behaves as usual."""
+        """Write the changes that are held in memory to the real file, and fsync that file.
+
+        The fsync is real, so that the underlying disk is used as it would be without fault injection.
+        """
         self._disk.before_sync()
         self.flush()
         self._raw.sync()
@@ -198,7 +211,10 @@ class FaultyFile:
             self._drop()
 
     def discard(self) -> None:
-        """Drop any unflushed changes and stop tracking the file. Call after it was deleted, or flushed and closed."""
+        """Drop any unflushed changes, and stop tracking the file.
+
+        Call this after the file was deleted, or after it was both flushed and closed.
+        """
         with self._disk.lock:
             self._drop()
             self._disk.open_files.discard(self)
@@ -236,10 +252,10 @@ Inode = tuple[int, int]
 
 
 class FaultyFiles:
-    """Implements ``dkv.runtime.files.Files`` on a faulty disk.
+    """The file operations of a node whose disk has injected faults. Implements ``dkv.runtime.files.Files``.
 
-    A file that is closed before it is flushed stays unflushed, as in a page cache. It is kept open here until it is
-    flushed or deleted, or the process dies. Injected faults are raised as ``OSError``.
+    Closing a file does not flush it, just as with a real page cache. So this class keeps the file's descriptor open
+    until the file is flushed or deleted, or the process dies. Injected faults are raised as ``OSError``.
     """
 
     def __init__(self, disk: DiskFaults) -> None:
@@ -429,14 +445,16 @@ def _inode(stat: os.stat_result) -> Inode:
 
 
 FSYNC_DELAY_S_MAX = 60.0
-"""The longest fsync delay that can be injected.
+"""The longest fsync delay that a test may inject.
 
-A slower disk would amount to a paused process. Also, requests to the fault port itself have to wait for the fsync.
+A longer delay would be no different from pausing the process. It would also block the fault port for that long, because
+its requests have to wait for a running fsync.
 """
 
 STALL_S_MIN = 1.0
-"""If the fsync after a torn write is delayed at least this long, that is logged, so that the testbed can cut
-the power.
+"""If an injected fsync delay of at least this length follows a torn write, the node logs a message.
+
+The test harness can then kill the node during the delay, which simulates a power cut in the middle of a write.
 """
 SECTOR_BYTES = 512
 
@@ -463,16 +481,19 @@ class DiskFaults:
         sleep: Callable[[float], None] = time.sleep,
         base_delay_s: float = 0.0,
     ) -> None:
-        """``base_delay_s`` is added to every fsync, even if no fault is set. It is not counted in ``effects``."""
+        """``base_delay_s`` simulates a slow disk: it is added to every fsync, even if no fault is set.
+
+        That delay is not counted in ``effects``, the number of operations that faults have affected.
+        """
         self._base_delay_s = base_delay_s
         self.lock = threading.RLock()
         """Held while bytes move between memory and disk, never during an fsync."""
         self.state = DiskState()
         self.is_sound = True
-        """Whether no fault is set and no write is held in memory, so that the log's commits can go straight to the
-        file.
+        """Whether the disk currently behaves normally: no fault is set, and no write is held in memory.
 
-        A write that is in progress when a fault is set is treated as if it had been made before the fault.
+        The Raft log then bypasses the fault injection, and writes straight to its file. If a fault is set during such a
+        write, that write is not affected.
         """
         self.files = FaultyFiles(self)
         self.open_files: set[FaultyFile] = set()
@@ -538,7 +559,9 @@ class DiskFaults:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def before_sync(self) -> None:
-        """Apply the faults of an fsync: its delay, its crash point, and its I/O error."""
+        """Apply the injected faults before an fsync: sleep for the delay, pass the crash point, and raise any I/O
+        error.
+        """
         fault_s = self.state.fsync_delay_s
         if fault_s:
             self.effects += 1
@@ -552,7 +575,8 @@ class DiskFaults:
     def tear(self, raw: RawFile, offset: int, data: bytes) -> None:
         """Simulate a torn write: put a random prefix of ``data`` on the real disk, although it is not flushed.
 
-        Half of the time, the rest of the previous torn write is put there first.
+        Before that, the previous torn write is completed with a probability of one half. So after a crash, older writes
+        may be whole or partial.
         """
         if self._torn is not None and self._rng.random() < 0.5:
             former, rest_at, rest = self._torn
@@ -562,7 +586,10 @@ class DiskFaults:
         self._torn = raw, offset + length, data[length:]
 
     def forget(self, raw: RawFile) -> None:
-        """Discard the unwritten remainder of the file's torn write, because the file was flushed or deleted."""
+        """If the last simulated torn write was to the file ``raw``, cancel writing its remaining bytes.
+
+        Called when the file was flushed or deleted.
+        """
         if self._torn is not None and self._torn[0] is raw:
             self._torn = None
 

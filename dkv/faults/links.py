@@ -1,18 +1,20 @@
 """Injected link faults: the rules for each peer and direction, and the delay queues that apply them.
 
-A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic in
-that direction: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in ``{"n2":
-{"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}``. Each delay queue is a ``Shaper``.
+A rule names a peer, such as ``n2``, and a direction, ``send`` or ``receive``. It applies to any node of that name, and
+to all traffic in that direction: messages, keep-alives and handshakes. ``messages`` adds rules for single message
+types, as in ``{"n2": {"send": {"delay_s": 0.1, "messages": {"Vote": {"duplicate": 1}}}}}``. Each delay queue is a
+``Shaper``.
 
 A *cut* acts like dropped packets: nothing arrives, no error is raised, and new connections are not established. The
 peer does not see that a connection was closed until the cut ends (``close_when_healed``).
 
-The *base delay* is the latency of a link without faults, and the rules add to it. The receiver applies it. A leader
-sends an entry and then blocks in its disk flush, so a delay at the sender would last as long as that flush.
+The *base delay* simulates the normal latency of a link, and the rules add to it. It is applied by the receiver. At the
+sender it would be distorted, because a leader blocks in its disk flush right after sending an entry, and could not
+release the delayed message until then.
 
-Invariant: rules act on this node only. A cut that is set at both ends (``send`` on this node, ``receive`` on the peer)
-holds even if a process dies. If the cut is set at one end only, the operating system still reports the death of that
-process to the other end.
+Invariant: rules act on this node only. So a cut must be set at both ends (``send`` on this node, ``receive`` on the
+peer) in order to hold when a process dies. If it is set at one end only and that process dies, the operating system
+closes its connections, and the other end notices.
 """
 
 from __future__ import annotations
@@ -55,11 +57,11 @@ class Course(Shape, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
 
 
 class Sorter(Generic[T]):
-    """Applies one direction's faults to traffic, with separate faults for single message types. It does no I/O.
+    """Applies the injected faults to one direction of a link, with optional extra faults per message type. Does no I/O.
 
-    All traffic passes through one common ``Pipe``. A message type that has faults of its own first passes through a
-    pipe of its own. So one type can be delayed, lost or duplicated while the heartbeats around it pass. The other
-    traffic is lost or reordered only by the common pipe's faults.
+    A ``Pipe`` is a queue that delays, loses or duplicates items. All traffic passes through one common pipe. A message
+    type that has faults of its own first passes through a separate pipe. So a test can, for example, delay only votes
+    while heartbeats pass normally.
     """
 
     def __init__(self, rng: random.Random, course: Course, base_delay_s: float = 0.0) -> None:
@@ -108,7 +110,10 @@ class Sorter(Generic[T]):
         return due
 
     def reshape(self, course: Course, now: float) -> None:
-        """Change the faults, also for items in transit. Items held by a rule that was removed move on at once."""
+        """Replace the link's faults by ``course``. The new faults also apply to the items in transit.
+
+        If a message type no longer has a rule of its own, the items that this rule was delaying are released at once.
+        """
         self.course = course
         self._common.reshape(course.common, now)
         for name in {**self._own, **course.messages}:
@@ -123,21 +128,26 @@ class Sorter(Generic[T]):
 
 
 HELD_OPEN_MAX = 256
-"""The maximum number of closed connections whose sockets are kept open, so that a cut-off peer does not notice the
-close. Each such peer adds at most one every few seconds. Beyond this limit the oldest is really closed, to save file
-descriptors.
+"""The maximum number of sockets that are kept open only to simulate a network cut.
+
+If this node closes a connection to a peer that is cut off, the peer must not notice, so the socket is not really closed
+yet. Each such peer adds at most one socket every few seconds. Beyond this limit the oldest is really closed, to save
+file descriptors.
 """
 
 PART_S = 0.05
 PART_BYTES_MIN = 4096
-"""The minimum size of the parts into which a message is split on a link with limited bandwidth.
+"""On a link with simulated limited bandwidth, a large message is split into parts. These constants set their size.
 
-A part normally holds the bytes that the link carries in ``PART_S`` seconds. The minimum size limits the number of parts
-in a full queue.
+A part holds the bytes that the link carries in ``PART_S`` seconds, but at least ``PART_BYTES_MIN``. The minimum limits
+the number of parts in a full queue.
 """
 
 RESEND_S = 0.2
-"""The time after which a lost HTTP request or reply is resent: TCP's minimum retransmission timeout on Linux."""
+"""On a link with injected packet loss, the simulated delay until a lost HTTP request or reply is retransmitted.
+
+It equals TCP's minimum retransmission timeout on Linux.
+"""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -198,7 +208,10 @@ class Shaper:
         return self._pipe.effects
 
     def put(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """Call ``call`` at once, later, twice or never, as the faults dictate."""
+        """Send one item over the faulty link. The callback ``call`` delivers it.
+
+        Depending on the injected faults, the callback is called at once, later, twice or never.
+        """
         if self.is_straight:
             call()
         else:
@@ -206,10 +219,11 @@ class Shaper:
             self._deliver_due()
 
     def put_leading_parts(self, on_part: Callable[[], object], size_bytes: int) -> int:
-        """Split a message for a bandwidth-limited link, queue all parts except the last, and return the last's size.
+        """Simulate the gradual arrival of a large message on a link with limited bandwidth.
 
-        ``on_part`` is called each time a part has crossed the link. The caller must then queue the message itself with
-        ``put``, using the returned size.
+        The message's size is divided into parts, and all but the last are queued. ``on_part`` is called each time one
+        of them has crossed the link. The result is the size of the last part. The caller must then queue the real
+        message with ``put``, giving that size.
         """
         rate_bytes_s = self._pipe.course.rate_bytes_s
         if rate_bytes_s is None:
@@ -264,7 +278,10 @@ class LinkFaults:
         base_delay_s: float = 0.0,
         timers: Timers | None = None,
     ) -> None:
-        """``name_of`` returns the message type of a frame's body: one of ``names``, or "" if it has none."""
+        """The callback ``name_of`` returns the message type of an encoded message, so that rules can match on it.
+
+        Its result is one of ``names``, or "" if the data have no message type.
+        """
         self.name_of = name_of
         self.timers = timers if timers is not None else Timers()
         self._base_delays_s = {Direction.SEND: 0.0, Direction.RECEIVE: base_delay_s}
@@ -342,11 +359,11 @@ class LinkFaults:
             await self._changed.wait()
 
     async def cross(self, name: str, size_bytes: int = 0, *, is_reply: bool = False) -> None:
-        """Wait for the simulated time that an HTTP request to the node ``name``, or its reply, needs on the link.
+        """Delay an HTTP request to the node ``name``, or its reply, according to the injected link faults.
 
-        The other node applies no fault rules to HTTP. So this node compares its own send and receive rules, and uses
-        the worse one for both directions. Only the caller's timeout limits the wait. A change of the rules also affects
-        a request or reply that is still waiting here.
+        The other node does not apply its own fault rules to HTTP, so this node simulates both ends. It uses the worse
+        of its send and receive rules for both directions. During a cut, the wait lasts until the cut ends or the
+        caller's own timeout expires. A change of the rules also affects a request or reply that is still waiting here.
         """
         rules = self._rules.get(name, _NONE)
         delay_s = self.base_delay_s(Direction.RECEIVE) + max(rules.send.delay_s, rules.receive.delay_s)
@@ -400,7 +417,10 @@ class LinkFaults:
         self._watchers.pop(watcher, None)
 
     def close_when_healed(self, name: str, transport: Transport) -> None:
-        """Close ``transport`` once sending to ``name`` is no longer cut. Until then the peer must not notice."""
+        """Close ``transport``, but only once the injected cut toward the node ``name`` has ended.
+
+        On a really broken network, the peer would not learn of the close before then either.
+        """
         self._held_open.append((name, transport))
         if self._closing or len(self._held_open) > HELD_OPEN_MAX:
             self._held_open.popleft()[1].abort()

@@ -1,11 +1,11 @@
 """Models one direction of a faulty link: when each item arrives, and how many times. It does no I/O.
 
 An item waits for bandwidth (``rate_bytes_s``), and then travels for ``delay_s`` plus up to ``jitter_s``. Items arrive
-in order, except for messages that were randomly chosen for reordering. A cut pipe holds everything until it is healed,
-as TCP does.
+in order, except for messages that were randomly chosen for reordering. While the link is cut, items are held rather
+than lost, and arrive when the cut ends, as with TCP.
 
-Invariants: with ``loss`` 0 nothing is lost, and without ``reorder`` the order is kept. After a change of the faults
-(the pipe's ``Shape``), items in transit are treated as if they had been put in at that moment.
+Invariants: with ``loss`` 0 nothing is lost, and without ``reorder`` the order is kept. When the faults (the pipe's
+``Shape``) change, the items in transit start their journey again under the new faults.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ STRAIGHT = Shape()
 
 
 class Kind(Enum):
-    """The kind of an item, which decides the faults that can affect it."""
+    """The kind of an item that crosses a faulty link. It decides whether the item can be lost, duplicated or
+    reordered.
+    """
 
     MESSAGE = "message"
     """A message, which may be lost, duplicated or reordered."""
@@ -113,7 +115,10 @@ class Pipe(Generic[T]):
         return self._under_way[0][0] if self._under_way and not self.shape.cut else float("inf")
 
     def reshape(self, shape: Shape, now: float) -> None:
-        """Change the faults, also for items in transit. Those items get no second chance of loss or duplication."""
+        """Replace the link's faults by ``shape``, and recompute the arrival times of the items in transit.
+
+        Loss and duplication are decided only once for each item, so they are not applied to these items again.
+        """
         if shape == self.shape:
             return
         under_way = sorted(self._under_way, key=lambda item: item[:2])

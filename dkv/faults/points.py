@@ -1,7 +1,7 @@
 """Crash points: named places in the code at which a test can make the node kill itself.
 
-Only code that does I/O has points (storage, files, the Raft host). A point's name says what has happened there, and
-what has not yet.
+Only code that does I/O has such points: the storage, the files, and the loop that drives Raft. A point's name says how
+far an operation has got, as in ``apply.after``.
 """
 
 from __future__ import annotations

@@ -25,7 +25,11 @@ class Faults:
     """
 
     def __init__(self, rng: random.Random, links: LinkFaults | None = None, flush_delay_s: float = 0.0) -> None:
-        """Pass ``links`` to allow faults for single message types; the default ``LinkFaults`` knows no types."""
+        """Create the fault state, with no faults set.
+
+        To allow link faults that affect only certain message types, pass a ``links`` object that knows those types. The
+        default ``LinkFaults`` knows no message types.
+        """
         self.links = links if links is not None else LinkFaults(rng)
         self.clock = ClockFaults()
         self.points = Points()
@@ -52,14 +56,20 @@ class Faults:
             raise BadRequest(f"{error}. No fault was changed.") from None
 
     def heal(self) -> None:
-        """Remove all faults. Held messages are delivered, and the monotonic clock keeps its offset."""
+        """Remove all faults.
+
+        Messages that a link fault was holding back are delivered. The monotonic clock runs at its normal speed again,
+        but keeps any offset that it has built up.
+        """
         self.links.heal()
         self.clock.heal()
         self.disk.heal()
         self.points.arm({})
 
     def status(self) -> dict[str, Any]:
-        """Return the current faults, the ``hits`` of each crash point, and the ``effects`` of link faults."""
+        """Return the current faults, how often each crash point was reached, and the effects of link and disk
+        faults.
+        """
         return {
             "links": self.links.status(),
             "clock": self.clock.status(),

@@ -18,9 +18,9 @@ from dkv.runtime import linux
 from dkv.runtime.clock import NEVER
 
 WAKE_S: Final = 0.0001
-"""How much earlier than its due time a timerfd is set to fire.
+"""How many seconds before a timer's due time the timerfd is set to fire.
 
-This is about the time that an idle node needs to wake up and deliver a delayed message.
+An idle node needs about this long to wake up and deliver a delayed message, so the message arrives on time.
 """
 
 

@@ -44,7 +44,7 @@ KernelEvent = SerfEvent | JoinSettled | Refuted | AckReceived
 
 @dataclass(slots=True)
 class _Join:
-    """A join in progress. ``waiting`` holds the addresses whose push/pull has not finished."""
+    """A join of the cluster in progress. ``waiting`` holds the addresses whose exchange of states has not finished."""
 
     number: int
     replay: bool
@@ -152,7 +152,10 @@ class Kernel:
         self._settle(now)
 
     def next_event(self, now: float) -> KernelEvent | None:
-        """Process pending commands to the Serf layer, then remove and return the oldest event, or None."""
+        """Remove and return the oldest event, or return None if there is none.
+
+        Commands that were given to the Serf layer are processed first, because they may produce events.
+        """
         self._settle(now)
         return self._events.popleft() if self._events else None
 

@@ -1,11 +1,11 @@
-"""Barriers: markers in the change histories of Raft groups, which let a watch merge those histories in order.
+"""Barriers: markers that let a watch merge the change histories of several Raft groups in the right order.
 
-Each group keeps a history of its recent changes (see ``history``). A barrier is recorded when slots (hash classes of
-keys) move from one group to another, and when a prefix is deleted. ``dkv.watch.merge`` uses barriers to put the changes
-of different groups in order.
+Each group keeps a history of its recent changes (see ``history``). It adds a barrier to that history in two cases: when
+slots (hash classes of keys) move from one group to another, and when a key prefix is deleted. ``dkv.watch.merge``
+aligns the histories at these barriers.
 
-A barrier is the last item that its log entry adds to a history. An entry has at most one barrier, because a slot move
-and a prefix deletion never run at the same time.
+A barrier comes after all other changes of its log entry. An entry has at most one barrier, because a slot move and a
+prefix deletion never run at the same time.
 """
 
 from __future__ import annotations

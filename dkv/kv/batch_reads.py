@@ -1,8 +1,10 @@
-"""When a batch with both reads and writes is retried, makes its gets return the results of the first attempt.
+"""Makes the gets of a retried batch return the same results as in the first attempt.
 
-A retried batch does not write again. If its gets ran again, they would see the batch's own writes, or later ones. So
-each get has an idempotency id too. The idempotency table stores the revision that the get read, but not the value,
-which may be large. ``transactions.repeated`` looks the value up again, which works as long as the key has not changed.
+When a batch of reads and writes is retried, its writes are not applied again. If its gets ran again, they would see the
+batch's own writes, or later ones. To prevent that, each get is given an idempotency id too.
+
+The idempotency table stores only the revision that the get read, because the value may be large. On a retry,
+``transactions.repeated`` reads the value from the key again. This works as long as the key has not changed since.
 """
 
 from __future__ import annotations
@@ -21,8 +23,9 @@ from dkv.kv.properties import REVISING, SETS
 def identified(commands: Sequence[Command]) -> Sequence[Command]:
     """Give each get of a batch an idempotency id, if any write of the batch has one.
 
-    The id is derived from a hash of the whole batch. So every node computes the same ids for a retry of the batch. A
-    different batch that only shares a write with an earlier one gets other ids, and its gets read the current values.
+    The ids are derived from a hash of the whole batch, so every node computes the same ids when the batch is retried.
+    Two different batches get different ids even if they contain the same write. The gets of the second batch therefore
+    read the current values.
     """
     if not any(command.id for command in commands):
         return commands
@@ -31,10 +34,10 @@ def identified(commands: Sequence[Command]) -> Sequence[Command]:
 
 
 def with_own_writes(commands: Sequence[Command], results: Sequence[Result | DkvError]) -> list[Result | DkvError]:
-    """Return the batch's results, with the value filled in for each get that read a write of the same batch.
+    """Fill in the values of those gets in a batch that read a key which the same batch has just written.
 
-    The value is copied from the write command. A batch may set a key several times under one revision, so the revision
-    alone does not identify the value that a get read.
+    Returns the completed results. Each value is copied from the write that precedes the get. It cannot be looked up by
+    revision, because a batch may set a key several times, and all those writes have the same revision.
     """
     written: dict[tuple[str, int], Value] = {}
     completed = list(results)

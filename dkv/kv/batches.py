@@ -1,12 +1,13 @@
 """Packs pending write requests, in order, into the payloads of Raft entries.
 
-A request (a list of commands) is atomic, so it is never split. A new payload begins at a size limit, or when a request
-writes a key that an earlier request in the same payload also writes. The reason is that a key's revision is the index
-of the entry that wrote it, and serves as the compare-and-swap token. So two requests that write the same key need
-different entries. A single request may write a key several times.
+A request (a list of commands) is atomic, so it is never split. A new payload is started when the current one is full.
 
-A prefix deletion gets a payload of its own, so that the entry's index alone shows which rows were written before the
-deletion.
+Two requests that write the same key also go into different payloads. A key's revision is the index of the entry that
+wrote it, so in one entry both writes would get the same revision, and compare-and-swap could not tell them apart. A
+single request may still write a key several times.
+
+A prefix deletion gets a payload of its own. Then a row's revision alone shows whether the row was written before or
+after the deletion.
 """
 
 from __future__ import annotations
@@ -37,20 +38,19 @@ BATCH_OVERHEAD_BYTES: Final = 16
 """The bytes that a payload needs besides its commands: array headers and the time."""
 
 _SCOPE_PADDING: Final = "..."
-"""A dummy string whose length is added to the estimated size of an idempotency id.
+"""Padding for the size estimate of an idempotency id that is paired with an access token's name.
 
-The length is the number of extra MessagePack header bytes that an id needs when it is paired with an access token's
-name.
+Only its length matters: encoding the pair takes this many more MessagePack header bytes than encoding a plain id.
 """
 
 _MARK_BYTES: Final = 14
 """The extra encoded bytes of a ``MarkedId`` (an id with a timestamp): a map with two keys, and a 9-byte integer."""
 
 _OWN_PAYLOAD: Final = ("",)
-"""A dummy list of written keys that forces a prefix deletion into a Raft entry of its own.
+"""A placeholder "list of written keys" for a prefix deletion, which forces the deletion into a new Raft entry.
 
-Every payload is treated as if it had already written the key "", which is not a valid key. A prefix deletion is treated
-as a write of that key. So it always conflicts with the current payload, and starts a new one.
+A new payload is started whenever a request writes a key that the current payload already writes. Every payload counts
+as writing the invalid key "", so a request that reports this key always starts a new payload.
 """
 
 
@@ -106,9 +106,9 @@ def check_values(request: Sequence[Command], limit: int) -> None:
 
 
 def form_payloads(requests: Iterable[tuple[Sequence[Command], int]]) -> list[Payload]:
-    """Pack requests into payloads, keeping their order, in O(1) per command.
+    """Pack requests into the payloads of Raft entries, keeping their order. This takes constant time per command.
 
-    Each request comes with the size that ``validate_request`` returned for it.
+    ``requests`` holds pairs of a request's commands and the size that ``validate_request`` returned for them.
     """
     payloads: list[Payload] = []
     payload = Payload([], [])

@@ -27,10 +27,10 @@ from dkv.kv.structs import HorizonBlock as HorizonBlock
 from dkv.kv.structs import TransientHorizonBlock
 
 FORMAT = 4
-"""The checkpoint format that is used from feature level 2 on (see ``features``).
+"""The version number of the checkpoint format that is written from feature level 2 on (see ``features``).
 
-In this format a row may hold a binary value and the revision at which its key was created. The history of recent
-changes is stored after the rows.
+This format allows binary values, and stores the revision at which each key was created. It also stores the history of
+recent changes, after the rows.
 """
 FORMAT_OF_LEVEL_1 = 3
 FORMAT_OF_BLAKE2 = 2
@@ -40,7 +40,10 @@ FORMATS = (FORMAT, FORMAT_OF_LEVEL_1, FORMAT_OF_BLAKE2)
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid_unknown_fields=True):
-    """The first block. ``index`` is the last applied entry, and ``clock_ms`` the state's clock."""
+    """The first block of a checkpoint.
+
+    ``index`` is the index of the last applied log entry. ``clock_ms`` is the replicated clock by which keys expire.
+    """
 
     format: int
     index: int
@@ -48,7 +51,10 @@ class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1, forbid
 
 
 class RowsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2, forbid_unknown_fields=True):
-    """A checkpoint block with keys and their encoded rows (see ``rows``), unordered. It may include dkv's own keys."""
+    """A checkpoint block with keys and their encoded rows (see ``rows``), in no particular order.
+
+    Besides users' keys, it may hold dkv's internal system keys.
+    """
 
     records: dict[str, bytes]
 
@@ -60,7 +66,10 @@ class IdsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3, fo
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4, forbid_unknown_fields=True):
-    """The last block: the counts and the digest (hash) of the whole state, against which a loaded state is checked."""
+    """The last block of a checkpoint, with the item counts and the hash (*digest*) of the whole state.
+
+    After loading a checkpoint, a node checks its state against these values.
+    """
 
     rows: int
     system_rows: int
@@ -79,9 +88,10 @@ class DeletionsBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class LocksBlock(msgspec.Struct, frozen=True, array_like=True, tag=7, forbid_unknown_fields=True):
-    """A checkpoint block with locks and their names, unordered. ``token`` is the newest grant's fencing token.
+    """A checkpoint block with locks and their names, in no particular order.
 
-    The block is written only if a lock has ever been granted.
+    ``token`` is the most recent fencing token that was issued for any lock. The block is written only if a lock has
+    ever been granted.
     """
 
     token: int
@@ -169,8 +179,8 @@ def locks_blocks(locks: Locks) -> Iterator[bytes]:
 def shard_blocks(first: ShardBlock, records: list[Record], journal: dict[str, int]) -> Iterator[bytes]:
     """Encode a Raft group's sharding state as checkpoint blocks.
 
-    The blocks are produced lazily, because ``journal`` can be large. It lists the keys that changed while slots (hash
-    classes of keys) move to another group, which may be every key of those slots.
+    ``journal`` lists the keys that have changed during a running move of slots (hash classes of keys) to another group.
+    That may be every key in those slots, so the blocks are produced lazily.
     """
     yield encode(first)
     for record in records:

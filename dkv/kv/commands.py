@@ -1,7 +1,8 @@
 """The commands of the state machine and their results, with encoding and validation.
 
-A *batch* is the payload of one Raft entry: commands in order, and the leader's time (``log_clock``). Times to live are
-measured by that time alone, so keys expire at the same entry on every node and in every replay.
+A *batch* is the payload of one Raft entry: a list of commands, and a timestamp from the leader (see ``log_clock``). Key
+expiry depends only on these timestamps, never on a node's own clock. So a key expires at the same entry on every node,
+and also when the log is replayed.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ VALUE_BYTES_MAX: Final = 1024 * 1024
 ``KEY_BYTES_MAX`` above is the size limit of a key, also in bytes of UTF-8.
 """
 VALUE_BYTES_MOST = 2 * 1024 * 1024 - 8 * 1024
-"""The highest value to which a cluster may set its size limit for values.
+"""The upper bound for the cluster setting that limits the size of values.
 
 It is the capacity of one Raft entry (``batches.BATCH_BYTES_MAX``), minus space for a key and an idempotency id.
 """
@@ -32,8 +33,9 @@ The length is limited because every node keeps the ids of the last few minutes i
 """
 
 TTL_MS_MAX = 100 * 365 * 86_400_000
-"""The longest time to live, a century: more than any use needs, and small enough that clock + ttl stays far within
-MessagePack's 64 bits.
+"""The maximum time to live: 100 years.
+
+That is enough for any use, and an expiry time (clock + ttl) still fits easily into MessagePack's 64-bit integers.
 """
 
 TIME_MS_MAX = REVISION_MAX = 2**53
@@ -55,8 +57,9 @@ else:  # msgspec decodes no union of str and bytes. Values from outside are chec
 
 
 Id = str | tuple[str, str]
-"""An idempotency id: the text that the client chose or, from feature level 5 on, a pair of the name of the client's
-access token and that text.
+"""An idempotency id, which is the text that the client chose.
+
+From feature level 5 on, it may instead be the pair (name of the client's access token, text).
 """
 
 
@@ -66,9 +69,9 @@ NO_MARK: Final = -1
 class MarkedId(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, rename={"id": "i", "mark": "m"}):
     """An idempotency id with a *mark*, which is the time at which the client's call began (see ``idempotency``).
 
-    It is used from feature level 6 on. The ids of a client's batch have this type even if they have no mark
-    (``NO_MARK``). A Raft group may not know the cluster's feature level, and this type shows the group that it may
-    store the ids in packed form (``id_runs``).
+    This type is used from feature level 6 on. It has a second purpose: a Raft group may not know the cluster's feature
+    level, and receiving a ``MarkedId`` tells the group that it may store ids in packed form (``id_runs``). For that
+    reason, the ids of a client's batch use this type even if the client sent no mark. Their mark is then ``NO_MARK``.
     """
 
     id: Id
@@ -139,8 +142,10 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unkno
     """The payload of one Raft entry: a timestamp and a list of commands.
 
     ``time_ms`` comes from the proposing node's ``LogClock``. dkv versions up to 0.1 wrote their wall clock time
-    instead. ``lengths`` holds the number of commands of each request in the entry. It is set in a sharded cluster,
-    where a Raft group may have to refuse all commands of a request together.
+    instead.
+
+    An entry can combine several client requests. ``lengths`` holds the number of commands in each of them. It is set
+    only in a sharded cluster, where a Raft group may have to refuse a request as a whole.
     """
 
     time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)]
@@ -157,18 +162,19 @@ class Code(IntEnum):
     ID_REUSED = 3
     TXN_FAILED = 4
     BUSY = 5
-    """A queue is full (locks, waiters or deleted prefixes); try again. This result is not stored in the idempotency
-    table.
+    """The command was refused because a limit on locks, lock waiters or pending prefix deletions was reached.
+
+    The client should try again, so this result is not stored in the idempotency table.
     """
     LOCKED = 6
     LOCK_LOST = 7
     ELSEWHERE = 8
     """A key of the request belongs to another Raft group, or is locked by a transaction that spans several groups."""
     MARK_EXPIRED = 9
-    """The call began so long ago that the idempotency table may have forgotten the command's id.
+    """The command was refused because its call is too old to tell whether the command has already run.
 
-    This is judged by the call's timestamp (its *mark*). The command was not executed now, but an earlier attempt may
-    have been. This result is not stored in the idempotency table.
+    The call's start time (its *mark*) shows that the idempotency table may have forgotten the command's id. This
+    attempt was not executed, but an earlier attempt may have been. This result is not stored in the idempotency table.
     """
     NOT_AN_INTEGER = 10
     OUT_OF_RANGE = 11
@@ -204,8 +210,9 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key's value with its metadata.
 
-    ``revision`` is the index of the entry that wrote the value. An ``expires_ms`` of 0 means never. ``created`` is the
-    revision at which the key was last created, or 0 if that is ``revision`` itself (see ``created_revision``).
+    ``revision`` is the index of the log entry that wrote the value. An ``expires_ms`` of 0 means that the key never
+    expires. ``created`` is the revision at which the key was created. It is stored as 0 if it equals ``revision`` (see
+    ``created_revision``).
     """
 
     value: Value
@@ -234,8 +241,9 @@ UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Everything that msgspec raises for malformed bytes."""
 
 COMMAND_OVERHEAD_BYTES: Final = 34
-"""The bytes that an encoded command needs besides its strings: the headers of array and strings, the op, and two
-nine-byte integers.
+"""The maximum size of an encoded command, not counting the contents of its strings.
+
+It covers the MessagePack headers of the array and of the strings, the op, and two nine-byte integers.
 """
 
 
@@ -295,11 +303,13 @@ def value_too_large(value_bytes: int, limit: int) -> TooLarge:
 
 
 class BeyondCeiling(TooLarge):
-    """A value, batch or request body is larger than any cluster accepts, whatever its settings.
+    """A value, batch or request body exceeds dkv's absolute size limit, which no cluster setting can raise.
 
-    This check runs before the check against the cluster's configured value size limit, which may be lower. The HTTP
-    layer therefore adds the configured limit to the error message, so that a user who shortens the value is not refused
-    a second time. ``value_bytes`` is the size of the oversized value, or 0 if the error is not about a single value.
+    The cluster's configured limit for values may be lower, but it is checked later. So the HTTP layer adds the
+    configured limit to this error's message. Otherwise a user might shorten the value to the absolute limit and be
+    refused again.
+
+    ``value_bytes`` is the size of the oversized value, or 0 if the error is not about a single value.
     """
 
     def __init__(self, message: str, value_bytes: int = 0) -> None:

@@ -1,9 +1,11 @@
 """Frees the memory of removed rows a little at a time, so that the event loop does not stall.
 
 Python takes memory from the system in arenas of 1 MiB, and returns an arena once it holds no live object. Rows are
-spread over all arenas. So when many rows are removed, it is the last few hundred that release nearly all arenas.
-Dropping those rows together stalls the event loop: releasing 130 MB took 22 ms. ``DeferredFree`` therefore keeps
-references to the most recently removed rows, and drops a few of them in each iteration of the node's Raft loop.
+spread over all arenas. So when many rows are removed, hardly any arena becomes empty until the last few hundred rows
+are freed. Freeing those rows at once returns nearly all arenas together, which took 22 ms for 130 MB.
+
+``DeferredFree`` therefore keeps references to the most recently removed rows, and drops a few of them in each iteration
+of the node's Raft loop.
 """
 
 from __future__ import annotations
@@ -13,10 +15,10 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 HELD_MAX: Final = 8192
-"""The maximum number of removed objects whose freeing is deferred. Each row is two objects: its key and its data.
+"""The maximum number of removed objects that are kept alive so that they can be freed gradually.
 
-With a gigabyte of rows this is eight objects for each of Python's 1 MiB memory arenas, so nearly every arena stays
-allocated until they are dropped.
+Each row is two objects: its key and its data. A gigabyte of rows fills about 1,000 of Python's 1 MiB memory arenas, so
+this is eight objects per arena. That is enough to keep nearly every arena allocated until the kept objects are dropped.
 """
 
 DROPPED_MAX: Final = 64
@@ -26,9 +28,10 @@ A step takes about 10 ms in the worst case, in which each object is the last one
 """
 
 SLOW_LISTS: Final = 4
-"""How many of the last lists ``emptied()`` frees a few items at a time, instead of a whole list per step.
+"""The number of lists, at the end of its work, that ``emptied()`` frees a few items at a time.
 
-Each list has a few thousand keys or encoded rows, so together these lists have about ``HELD_MAX`` objects.
+Before that, it frees a whole list per step. Each list has a few thousand keys or encoded rows, so these final lists
+together have about ``HELD_MAX`` objects.
 """
 
 
@@ -60,7 +63,10 @@ class DeferredFree:
 
 
 def emptied(lists: list[list[Any]]) -> Iterator[None]:
-    """Empty ``lists`` in steps: one list in each step, and the last few lists a few items at a time."""
+    """Free the contents of ``lists`` in small steps, yielding after each step.
+
+    Most steps free one whole list. The last ``SLOW_LISTS`` lists are freed only a few items at a time.
+    """
     while lists:
         last = lists.pop()
         while len(lists) < SLOW_LISTS and len(last) > DROPPED_MAX:

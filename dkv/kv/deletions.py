@@ -30,10 +30,10 @@ If a deleted prefix has at most this many keys, all its rows are removed at once
 """
 
 EXPIRED_KEYS_MAX: Final = 10_000
-"""The maximum number of expired keys that a prefix deletion checks when it counts the keys that it deleted.
+"""The maximum number of expired keys that a prefix deletion examines to report an exact count of deleted keys.
 
-Keys that have expired but are still stored should not be counted, and checking one takes a microsecond. If there are
-more such keys than this, the reported count includes them.
+Keys that have expired but are still stored should not count as deleted. Examining one takes a microsecond. If there are
+more of them than this limit, they are not examined, and the reported count includes them.
 """
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -56,7 +56,8 @@ class Deletion:
         """Return whether this deletion covers a row: the key has the prefix, and the row was written before the
         deletion.
 
-        A prefix deletion is the only command of its log entry, so no earlier write has the same index.
+        Comparing ``revision`` with the deletion's log index is enough, because no write shares a log entry with a
+        prefix deletion.
         """
         return revision < self.index and key.startswith(self.prefix)
 

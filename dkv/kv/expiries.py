@@ -23,13 +23,18 @@ from zlib import crc32
 SLOT_MS: Final = 64
 DIVISIONS: Final = 64
 STALE_SLOTS_MAX: Final = 1024
-"""The heap of expiry time slots is rebuilt when it has this many more emptied slots than slots with keys."""
+"""The number of obsolete items that the heap of expiry time slots tolerates before it is rebuilt.
+
+A slot stays in the heap after its last key is removed. The heap is rebuilt when its length exceeds twice the number of
+slots that have keys, plus this value.
+"""
 
 
 class Expiries:
-    """A set of ``(key, expires_ms)`` pairs, from which the due ones are taken in a deterministic order.
+    """A set of ``(key, expires_ms)`` pairs, from which expired keys are removed in a deterministic order.
 
-    A slot's number is ``expires_ms // SLOT_MS * DIVISIONS`` plus the key's hash modulo ``DIVISIONS``.
+    The keys are grouped into time slots. A slot's number is ``expires_ms // SLOT_MS * DIVISIONS + h``, where ``h`` is
+    the key's hash modulo ``DIVISIONS``.
     """
 
     __slots__ = ("_draining", "_draining_slot", "_heap", "_slots")
@@ -65,9 +70,10 @@ class Expiries:
         self._remove(key, _slot(key, expires_ms))
 
     def next_ms(self) -> int | None:
-        """Return when ``take`` next has keys to return, on the state's clock, or None if no key has an expiry time.
+        """Return the earliest time at which ``take`` will return a key, or None if no key has an expiry time.
 
-        That time is the end of the earliest time slot that has keys.
+        The time is on the replicated state's clock. Keys are grouped into short time slots by expiry, and the result is
+        the end of the first slot that has keys.
         """
         heap = self._heap
         slots = self._slots

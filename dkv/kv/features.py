@@ -61,8 +61,9 @@ AUTOMATIC: Final = (LATEST, MARKED_CALLS, SCOPED_IDS, JOURNAL, TRANSACTIONS)
 """The levels to which a cluster upgrades by itself, highest first."""
 
 _SPOKEN_SINCE: Final = (((0, 9), 7), ((0, 8), 6), ((0, 7), 5), ((0, 6), 4), ((0, 5), 3), ((0, 3), 2))
-"""Pairs of a dkv version and the level that it introduced, newest first. Nodes announce their version in gossip and on
-joining.
+"""Pairs of a dkv version and the feature level that it introduced, newest first.
+
+Nodes announce their version in gossip and when they join, so this table gives the level that each node supports.
 """
 
 _VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})")
@@ -89,7 +90,10 @@ def level_in(system: Mapping[str, Row]) -> int:
 
 
 def unsharded(level: int) -> int:
-    """Return the feature level to use when data of a cluster at ``level`` is restored into an unsharded cluster."""
+    """Return the feature level for an unsharded cluster that is restored from the data of a cluster at ``level``.
+
+    The level stays the same, except that ``SHARDED``, which only sharded clusters use, becomes ``TRANSACTIONS``.
+    """
     return TRANSACTIONS if level == SHARDED else level
 
 

@@ -39,12 +39,13 @@ They cover five seconds at the maximum write throughput, or hours in a store wit
 """
 
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
-"""The limit on the history's memory: keys, values and Python's overhead together. With large values it is reached
-before ``CHANGES_MAX``.
+"""The limit on the memory of the change history, counting keys, values and Python's overhead.
+
+If values are large, this limit is reached before the limit on the number of changes, ``CHANGES_MAX``.
 """
 
 CHANGE_OVERHEAD_BYTES: Final = 100
-"""Python's overhead for the two objects of a change."""
+"""Python's memory overhead for one change in the history, which consists of two objects: a key and a row."""
 
 BARRIER_BYTES: Final = 500
 """The estimated memory of one ``Crossing``, the history's marker for a slot move or a prefix deletion."""
@@ -59,11 +60,12 @@ entry. Dropping a segment takes 0.1 ms.
 
 PACKED_CHANGE_BYTES_MAX: Final = 256
 PACKED_CHANGES_MAX: Final = 4096
-"""The maximum number of changes in a history segment that is *packed* (encoded into one bytes object).
+"""The maximum number of changes that a history segment may have to be *packed* (encoded into one bytes object).
 
-Packing or unpacking this many changes takes a third of a millisecond. In addition, a segment is packed only if its
-changes average at most ``PACKED_CHANGE_BYTES_MAX`` bytes. Packing copies the values, and large values should keep
-sharing their memory with the stored rows.
+Packing or unpacking this many changes takes a third of a millisecond.
+
+A segment is also left unpacked if its changes average more than ``PACKED_CHANGE_BYTES_MAX`` bytes. Packing would copy
+those large values, whereas an unpacked segment shares them with the stored rows.
 """
 
 _pack: Final = msgspec.msgpack.Encoder().encode
@@ -80,21 +82,22 @@ SCANNED_MAX = 64
 
 SAVED_BYTES_MIN = 4 * 1024 * 1024
 SAVED_BYTES_MAX = 16 * 1024 * 1024
-"""The maximum size of the change history that is saved in a checkpoint.
+"""The upper bound on the size of the change history that is saved in a checkpoint.
 
-The actual limit is a quarter of the state's size, clamped between ``SAVED_BYTES_MIN`` and this value. The maximum
-matters when an operator deletes keys to free disk space: the deleted data must not all reappear as history in the next
-checkpoint. In a sharded cluster, the Raft groups divide both bounds among them, in proportion to the slots that they
-own.
+A checkpoint saves history up to a quarter of the state's size. That limit is clamped between ``SAVED_BYTES_MIN`` and
+this value. The history contains old values, so without an upper bound, keys that an operator deleted to free disk space
+could still fill the next checkpoint.
+
+In a sharded cluster, each Raft group gets a share of both bounds, in proportion to the slots that it owns.
 """
 
 DELETED = b"deleted"
 EXPIRED = b"expired"
 CLEARED = b"cleared"
-"""The marker, stored in place of an encoded row, for a change that deleted all keys with a prefix.
+"""Stored in the history instead of an encoded row, to show that all keys with a prefix were deleted.
 
-The key of such a change is the prefix. ``DELETED`` and ``EXPIRED`` above are the markers for a single key. All three
-are shorter than ``DIGEST_BYTES``, so they cannot be mistaken for an encoded row.
+The prefix is stored as the change's key. ``DELETED`` and ``EXPIRED`` are the corresponding markers for a single key.
+All three are shorter than ``DIGEST_BYTES``, so they cannot be mistaken for an encoded row.
 """
 
 BARRIER_KEY: Final = ""
@@ -105,9 +108,9 @@ No real key is empty. Readers of the history never receive such an item as a cha
 
 
 class Place(NamedTuple):
-    """A position in the history: after the first ``count`` changes of the entry at ``index``.
+    """A position in the change history: just after the first ``count`` changes of the log entry at ``index``.
 
-    A ``count`` of 0 means after all changes of that entry.
+    A ``count`` of 0 is special. It means the position after all changes of that entry.
     """
 
     index: int  # type: ignore[assignment]  # hides two methods of tuple, which are not needed here
@@ -142,10 +145,11 @@ class Change(NamedTuple):
 
 
 class Segment:
-    """The changes of consecutive whole entries, as parallel lists of keys and records.
+    """A part of the change history, with all changes of several consecutive log entries.
 
-    ``entries`` has the indexes of the entries that changed something, and ``ends`` the offset in the lists at which
-    each entry's changes end. ``cleared`` has the offsets of deleted prefixes.
+    The changes are stored in two parallel lists, of keys and of encoded rows (*records*). ``entries`` holds the log
+    indexes of the entries that changed something. ``ends`` holds, for each of those entries, the list offset at which
+    its changes end. ``cleared`` holds the list offsets of the changes that are prefix deletions.
     """
 
     __slots__ = ("_keys", "_order", "_packed", "_records", "cleared", "ends", "entries", "size_bytes")
@@ -173,10 +177,11 @@ class Segment:
         return self._records
 
     def pack(self) -> None:
-        """Encode a closed segment into one bytes object if its changes are small. The next read decodes it again.
+        """Encode this completed segment into one bytes object, if its changes are small. The next read decodes it
+        again.
 
-        The following writes reuse the freed memory while it is still in the CPU cache, which saves a fifth of the time
-        of a write batch.
+        Packing frees the segment's many small objects. New writes then reuse that memory while it is still in the CPU
+        cache, which saves a fifth of the time of a write batch.
         """
         if self.size_bytes <= PACKED_CHANGE_BYTES_MAX * len(self._keys) and len(self._keys) <= PACKED_CHANGES_MAX:
             self._packed = _pack((self._keys, self._records))
@@ -190,7 +195,8 @@ class Segment:
     def shared_bytes(self, is_shared: Callable[[str, bytes], bool]) -> int:
         """Estimate how many bytes of this segment's encoded rows are also referenced outside the history.
 
-        See ``History.shared_bytes``. The result is 0 for a segment of small changes, because ``pack`` copies those.
+        See ``History.shared_bytes``. The result is 0 if the segment's changes are small, because ``pack`` replaces
+        small rows by copies.
         """
         count = len(self._keys)
         if not count or self.size_bytes <= PACKED_CHANGE_BYTES_MAX * count:
@@ -212,7 +218,8 @@ class Segment:
         return min(start + place.count, end) if place.count else end
 
     def entries_beyond(self, size_bytes: int) -> int:
-        """Return how many of the oldest log entries must be dropped so that the rest fit into ``size_bytes``.
+        """Return how many of this segment's oldest log entries must be dropped so that the rest fit into
+        ``size_bytes``.
 
         The result is at least 1.
         """
@@ -232,7 +239,10 @@ class Segment:
         return Change(Place(self.entries[at], count), self.keys[offset], self.records[offset])
 
     def matches(self, prefix: str, start: int, end: int, *, closed: bool) -> list[int]:
-        """The offsets from ``start`` to ``end``, in order, of the changes that affect keys with this prefix."""
+        """Return the offsets of this segment's changes that affect keys with ``prefix``, in ascending order.
+
+        Only the offsets from ``start`` to ``end`` are searched.
+        """
         if not prefix:
             return [offset for offset in range(start, end) if self.keys[offset] != BARRIER_KEY]
         found = self._matches(prefix, start, end, closed=closed)
@@ -280,7 +290,7 @@ class History:
 
     def __init__(self) -> None:
         self.oldest = 0
-        """The history has all changes after the entry at this index."""
+        """The log index at which the history begins. It holds every change of the entries after this index."""
         self.is_trimmed = False
         """Whether the history has reached its limit. From then on new changes push old ones out."""
         self.count = 0
@@ -315,13 +325,15 @@ class History:
     # Writing
 
     def note(self, key: str, record: bytes) -> None:
-        """Add a change of the entry that is being applied. System keys are left out."""
+        """Record that the log entry being applied has changed ``key``. dkv's internal system keys are not recorded."""
         if key >= "\x01":
             self.keys.append(key)
             self.records.append(record)
 
     def clear(self, prefix: str) -> None:
-        """Add the deletion of a prefix, which is one change however many keys it had."""
+        """Record the deletion of all keys with ``prefix``. It counts as one change, regardless of the number
+        of keys.
+        """
         self._open.cleared.append(len(self.keys))
         self.note(prefix, CLEARED)
 
@@ -336,8 +348,10 @@ class History:
         self._open.size_bytes += sum(map(len, keys))
 
     def add_bytes(self, size_bytes: int) -> None:
-        """Increase the history's memory estimate, for data that the current entry writes but its payload does not
-        contain.
+        """Add ``size_bytes`` to the estimate of the history's memory.
+
+        The estimate is based on the payload size of each log entry. Call this when the current entry records data that
+        is not in its payload.
         """
         self._open.size_bytes += size_bytes
 
@@ -391,9 +405,9 @@ class History:
             self.trim(HISTORY_BYTES_MAX)
 
     def trim(self, limit_bytes: int, kept_changes: int = 0) -> None:
-        """Drop the oldest segments until the closed ones fit into ``limit_bytes`` and ``CHANGES_MAX``.
+        """Drop the oldest history segments until the rest fit into ``limit_bytes`` and ``CHANGES_MAX``.
 
-        The newest ``kept_changes`` stay in any case.
+        The segment that is still being filled is not counted. The newest ``kept_changes`` changes are never dropped.
         """
         while self._closed:
             count = self._closed[0].ends[-1]
@@ -412,18 +426,18 @@ class History:
     # Excerpts, which are sent between nodes
 
     def segment_start(self, index: int) -> int:
-        """Return the last log index before the history segment that contains the entry at ``index``.
+        """Return the log index after which the history segment that contains the entry at ``index`` begins.
 
-        The result of ``excerpt`` never spans segments. So this is the smallest ``after`` for which an excerpt still
-        includes that entry.
+        ``excerpt`` copies from only one segment. So the result is the smallest ``after`` argument with which
+        ``excerpt`` still reaches that entry.
         """
         at = bisect_left(self._closed, index, key=_last_entry)
         return self._closed[at - 1].entries[-1] if at else self.oldest
 
     def excerpt(self, after: int, until: int) -> Excerpt:
-        """Return a copy of the changes of the log entries after the index ``after``, up to the index ``until``.
+        """Return a copy of the changes of the log entries with ``after < index <= until``.
 
-        The copy stops earlier if the history segment in which it starts ends before ``until``.
+        Only one history segment is copied, so the result may end before ``until``.
         """
         assert after >= self.oldest, f"an excerpt after {after} of a history that begins after {self.oldest}"
         segment = self._open
@@ -439,10 +453,10 @@ class History:
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
-        """Append a piece that was copied from another history.
+        """Append the changes in ``excerpt``, which were copied from another history.
 
-        The piece must come from a Raft group that records every prefix deletion as a ``Barrier``, as all groups of a
-        sharded cluster do.
+        The source must be a Raft group that records every prefix deletion as a ``Barrier``. All groups of a sharded
+        cluster do that.
         """
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
@@ -472,11 +486,13 @@ class History:
     # Checkpoints
 
     def saved(self, state_bytes: int, share: float, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
-        """Return the most recent changes as checkpoint blocks. The history may change while the blocks are consumed.
+        """Return the most recent changes as checkpoint blocks.
 
-        The blocks show the history as of this call. ``share`` is this Raft group's fraction of the size limits.
-        ``current(key)`` returns the key's encoded row in the same checkpoint. A change that wrote exactly that row is
-        saved without the row, so that it is not stored twice.
+        The blocks show the history as of this call, even if it changes while they are consumed. ``share`` is this Raft
+        group's fraction of the size limits for saved history.
+
+        ``current(key)`` returns the encoded row that the same checkpoint stores for ``key``. If a change wrote exactly
+        that row, the change is saved without the row, so that the row is not stored twice.
         """
         left = int(min(max(state_bytes // 4, SAVED_BYTES_MIN * share), SAVED_BYTES_MAX * share))
         segments: list[Segment] = []
@@ -533,9 +549,10 @@ class History:
         return place.index > self.oldest or (place.index == self.oldest and not place.count)
 
     def read(self, place: Place, prefix: str, until: int, count_max: int) -> tuple[list[Change], Place]:
-        """Read up to ``count_max`` changes of keys with this prefix, after ``place`` and up to the entry ``until``.
+        """Read up to ``count_max`` changes of keys with ``prefix``, starting after the position ``place``.
 
-        Returns the changes and the place from which to go on, which is ``Place(until)`` once everything has been read.
+        Reading stops after the log entry at index ``until``. Returns the changes and the position from which to
+        continue. That position is ``Place(until)`` once everything has been read.
         """
         assert self.reaches(place), f"{place} is older than the history, which begins after {self.oldest}"
         segments = [*self._closed, self._open]
@@ -573,7 +590,7 @@ class History:
         return first if first is not None and first.revision <= until else None
 
     def cleared_between(self, after: int, until: int) -> Iterator[str]:
-        """The prefixes deleted by the entries after ``after``, up to ``until``."""
+        """Yield the key prefixes that were deleted by the log entries with ``after < index <= until``."""
         for crossing in self._deletions[_count_until(self._deletions, after) : _count_until(self._deletions, until)]:
             if isinstance(crossing.barrier, Cleared):
                 yield crossing.barrier.prefix
@@ -585,7 +602,7 @@ class History:
                     yield segment.keys[at]
 
     def keys_between(self, after: int, until: int) -> Iterator[tuple[int, str]]:
-        """Yield (entry's index, key) for each change of the entries after ``after``, up to ``until``."""
+        """Yield ``(index, key)`` for each change made by the log entries with ``after < index <= until``."""
         segments = [self._open]
         for segment in reversed(self._closed):
             if segment.entries[-1] <= after:

@@ -1,8 +1,10 @@
-"""Packs the results of numbered idempotency ids into *runs*, which take about 11 bytes per id instead of 300.
+"""Stores the results of numbered idempotency ids compactly, in about 11 bytes per id instead of 300.
 
-The commands of a client's batch have ids like ``HEADER/17`` or ``uuid-17``. Such ids are grouped into *blocks* of 256
-consecutive numbers. A run holds the results that one log entry produced for the ids of one block. Only the storage
-differs: a packed id is looked up and checked for a retry like any other id.
+The commands of a client's batch have ids that end in a number, like ``HEADER/17`` or ``uuid-17``. A *block* is a range
+of 256 such ids with the same prefix. A *run* is the packed form of all results that one log entry produced for the ids
+of one block.
+
+Packing changes only the storage. A retry is detected for a packed id just as for any other id.
 """
 
 from __future__ import annotations
@@ -17,16 +19,19 @@ BLOCK_IDS: Final = 256
 """The number of consecutively numbered idempotency ids per block. With 256, an id's position fits into one byte."""
 
 RUN_IDS_MIN = 4
-"""The minimum number of idempotency ids that are packed into a ``Run``. A run costs as much as 2 or 3 single ids."""
+"""The minimum number of idempotency ids that are worth packing into a ``Run``.
+
+A run takes as much memory as 2 or 3 unpacked ids.
+"""
 
 _DIGITS_MAX: Final = 9
 
 
 def block_of(id: Id) -> tuple[Id, int] | None:
-    """Return the name of a numbered id's block, and the id's position in the block.
+    """Split an idempotency id that ends in a number into the name of its block and its position in that block.
 
-    For example, ``a/300`` is at position 44 of block ``a/1``. Returns None unless the id ends in a slash or a hyphen
-    followed by a number without leading zeros.
+    A block is a range of 256 consecutive numbers. For example, ``a/300`` is at position 44 of block ``a/1``. Returns
+    None if the id does not end in ``/N`` or ``-N``, where N is a number without leading zeros.
     """
     text = id if isinstance(id, str) else id[1]
     stem = text.rstrip("0123456789")
@@ -74,17 +79,21 @@ def _run_of(block: Id, members: dict[int, Answer]) -> Run:
 
 
 def answer_in(run: Run, id: Id, place: int) -> Answer:
-    """Unpack the stored answer for the idempotency id ``id``, whose position in the run's block of ids is ``place``."""
+    """Return the stored answer for the idempotency id ``id`` from the packed answers in ``run``.
+
+    ``place`` is the id's position in its block, as returned by ``block_of``.
+    """
     position = run.places.index(place)
     width = _width(run)
     return Answer(id, run.fingerprints[position * width : (position + 1) * width], run.results[run.outcomes[position]])
 
 
 def in_slots(run: Run, slots: Collection[int]) -> Run | None:
-    """Return a copy of ``run`` with only the idempotency ids that belong to ``slots``, or None if there are none.
+    """Return a copy of the packed idempotency ids in ``run`` that belong to ``slots``, or None if there are none.
 
-    A slot is a hash class of keys. In a sharded cluster, an id's slot is stored as an extra byte of its command's
-    fingerprint. An id from before the cluster was sharded has no such byte, and belongs to every slot.
+    A slot is a hash class of keys. With each id, the table stores a hash (*fingerprint*) of its command. In a sharded
+    cluster, the fingerprint has an extra byte that holds the slot. An id that was stored before the cluster was sharded
+    lacks that byte, and counts as belonging to every slot.
     """
     width = _width(run)
     if width == FINGERPRINT_BYTES:
@@ -94,7 +103,10 @@ def in_slots(run: Run, slots: Collection[int]) -> Run | None:
 
 
 def without(run: Run, places: bytes) -> Run | None:
-    """Return a copy of ``run`` without the ids at the block positions ``places``, or None if no id remains."""
+    """Return a copy of the packed idempotency ids in ``run``, leaving some out. Returns None if no id remains.
+
+    ``places`` lists the ids to leave out, by their positions as returned by ``block_of``.
+    """
     own_places: bytes = run.places
     return _part(run, [position for position, place in enumerate(own_places) if place not in places])
 

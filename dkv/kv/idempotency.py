@@ -4,25 +4,25 @@ The table is replicated state. The state machine consults it before each command
 ``CAS_MISMATCH`` is stored like any other result.
 
 Storage. The ids of one log entry are kept in *groups* of up to 64 (unrelated to Raft groups). A group is stored in
-encoded form, and the state's digest and snapshots use those bytes directly. So many ids cost only one hash and one
-small object. A retried command has to decode its group, but retries are rare. Whole groups are forgotten, oldest first,
-when there are too many or when they are too old by the state's clock. Groups are kept in segments. A segment is a list
-that only grows and is dropped as a whole, so a snapshot can share it without copying.
+encoded form, and the state's digest and snapshots use those bytes directly. So a whole group costs only one hash and
+one small object. A retried command has to decode its group, but retries are rare. Whole groups are forgotten, oldest
+first, when there are too many or when they are too old by the state's clock. Groups are kept in append-only lists
+(*segments*) that are dropped as a whole, so a snapshot can share them without copying.
 
-Scopes. Each access token has its own ids, so an id is paired with its token's name. An id has no token name if it was
-sent anonymously, before feature level 5, or through a node that did not know of that level yet. So one attempt of a
-write may have the name while an earlier or later attempt does not. An id with a name and the same id without one count
-as equal if they come with the same command.
+Scopes. Each access token has its own ids, so an id is paired with the token's name. The name is missing if the id was
+sent anonymously, before feature level 5, or through a node that did not know of that level yet. So a write may have the
+name in one attempt and lack it in another. The two forms of an id therefore count as equal if they come with the same
+command.
 
-Marks. If an id is not found, it may be new or it may have been forgotten. To decide, all attempts of a call carry the
-same *mark* (``MarkedId``), which is roughly the time at which the call began. Each group keeps the greatest mark of its
-ids. The table's *floor* is the greatest mark of any forgotten group. Invariant: an attempt whose id is not found runs
-only if its mark is above the floor. If an earlier attempt had run and been forgotten, the floor would have reached that
-mark. This argument does not rely on accurate clocks. Marks only have to grow, so that new calls are above the floor
-(``log_clock.MarkClock``).
+Marks. An id that is not in the table may be new, or may have been forgotten. To tell these cases apart, all attempts of
+a call carry the same *mark* (``MarkedId``), which is roughly the time at which the call began. Each group keeps the
+greatest mark of its ids. The table's *floor* is the greatest mark of any forgotten group. Invariant: an attempt whose
+id is not found runs only if its mark is above the floor. This is safe, because forgetting an earlier attempt would have
+raised the floor to at least that mark. Clocks need not be accurate for this. Marks only have to grow, so that new calls
+are above the floor (``log_clock.MarkClock``).
 
-Transient ids. A node that forwards a write gives it an id with the name ``TRANSIENT``, and needs that id only until the
-request's deadline. These ids have their own queue, capacity and floor, so they never displace a client's id.
+Transient ids. A node that forwards a write gives it an id with the token name ``TRANSIENT``, and needs that id only
+until the request's deadline. These ids have their own queue, capacity and floor, so they never displace a client's id.
 
 The constants below affect the outcome of applying an entry, so all nodes must agree on them. Changing one needs a new
 feature level.
@@ -46,15 +46,17 @@ from dkv.kv.digest import hash_part
 from dkv.kv.structs import Answer, Group, GroupIds, HorizonBlock, Run, TransientHorizonBlock
 
 IDS_MAX = 200_000
-"""The capacity of the idempotency table, counted in unpacked ids. Packed ids count for less (see ``weight_of``).
+"""The capacity of the idempotency table, as a number of ids.
 
-A full table takes about 60 MB, and covers six seconds at the maximum throughput of single writes.
+Ids that are stored in packed form (see ``id_runs``) each count as a fraction of an id (see ``weight_of``). A full table
+takes about 60 MB, and holds the ids of six seconds of single writes at maximum throughput.
 """
 
 BYTES_PER_WEIGHT: Final = 300
-"""The estimated memory of one unpacked idempotency id, derived from the 60 MB that a full table takes.
+"""The estimated memory for one unit of the idempotency table's capacity, which is one unpacked id.
 
-Packed ids that use the same share of the table's capacity take less memory.
+It is the 60 MB of a full table divided by ``IDS_MAX``. A unit that is filled with packed ids (see ``id_runs``) takes
+less memory than this.
 """
 
 RUN_BYTES_PER_ID: Final = 120
@@ -67,9 +69,10 @@ ID_AGE_MS_MAX = 10 * 60_000
 """Ids are forgotten at this age, which is longer than any client keeps retrying."""
 
 TRANSIENT: Final = ""
-"""The access token name that marks an idempotency id as *transient*: made by a node for a write that it forwards.
+"""The placeholder for an access token's name in a *transient* idempotency id.
 
-A real token's name is never empty. Transient ids are used from feature level 7 on.
+A transient id is one that a node generates for a write that it forwards to another node. Such ids are used from feature
+level 7 on. They cannot collide with clients' ids, because a real token's name is never empty.
 """
 
 TRANSIENT_SHARE: Final = 4
@@ -81,10 +84,10 @@ TRANSIENT_SHARE``, a quarter of ``IDS_MAX``, which covers over ten seconds of fo
 """
 
 GROUP_IDS_MAX = 64
-"""The maximum number of unpacked idempotency ids that are encoded together as one ``Group``.
+"""The maximum number of idempotency ids that are encoded together as one ``Group``.
 
-This keeps the look-up of a retried id, which decodes its group, to about 15 µs. A group of packed ids never counts for
-more than this against the table's capacity either.
+Looking up a retried id decodes its whole group, and this limit keeps that to about 15 µs. A group of packed ids (see
+``id_runs``) may hold more ids, but never uses more of the table's capacity than 64 unpacked ids do.
 """
 
 AGED_GROUPS_MAX = 256
@@ -125,16 +128,19 @@ def encode_group(group: Group) -> bytes:
 
 
 def weight_of(singles: int, data: bytes) -> int:
-    """Return how much of the table's capacity ``IDS_MAX`` the encoded group of ids ``data`` uses.
+    """Return how many units of the idempotency table's capacity (``IDS_MAX``) an encoded group of ids uses.
 
-    ``singles`` is the number of unpacked ids in the group. It is 0 for a group of packed ids, which is counted by its
-    size in bytes.
+    An ordinary group uses one unit per id, and ``singles`` is its number of ids. For a group of packed ids (see
+    ``id_runs``), ``singles`` is 0, and the result is computed from the size of ``data``.
     """
     return singles or 1 + len(data) // RUN_BYTES_PER_ID
 
 
 def hash_horizon(horizon: HorizonBlock) -> int:
-    """Return the contribution of ``horizon``, the table's record of which ids it has forgotten, to the state's hash."""
+    """Return the amount that ``horizon`` adds to the state's hash.
+
+    ``horizon`` summarizes which ids the idempotency table has already forgotten.
+    """
     return hash_part(_encode(horizon)) if horizon.is_saved else 0
 
 
@@ -155,7 +161,8 @@ def has_transient_ids(group: Group) -> bool:
 class _Queue:
     """A queue of encoded groups of idempotency ids, oldest first.
 
-    ``floor`` is the greatest call timestamp (*mark*) in any group that was dropped from the queue.
+    Each id may carry a *mark*, the time at which its call began. ``floor`` is the greatest mark of all ids that have
+    been dropped from the queue.
     """
 
     __slots__ = ("_first", "_oldest", "floor", "segments", "weight")
@@ -207,8 +214,9 @@ class _Queue:
 class IdempotencyTable:
     """The stored results for the idempotency ids of the last few minutes.
 
-    Call ``recall`` and ``record`` while a log entry is applied, and ``close`` at the end of the entry. The ids are
-    stored in encoded groups, and ``digest`` is the sum of the hashes of all groups.
+    While a log entry is applied, call ``recall`` to check whether a command has already run, and ``record`` to store a
+    new result. Call ``close`` at the end of the entry. The ids are stored in encoded groups, and ``digest`` is the sum
+    of the hashes of all groups.
     """
 
     __slots__ = (
@@ -232,12 +240,15 @@ class IdempotencyTable:
 
     def __init__(self) -> None:
         self._groups: dict[Id, bytes] = {}
-        """Maps each idempotency id that is not packed into a ``Run`` to the encoded group of ids that contains it."""
+        """Maps an idempotency id to the encoded group of ids that holds its result. Packed ids are in ``_runs``
+        instead.
+        """
         self._runs: dict[Id, list[tuple[bytes, bytes]]] = {}
-        """The index of the packed idempotency ids (see ``id_runs``).
+        """The index for looking up idempotency ids that are stored in packed form (see ``id_runs``).
 
-        It maps the name of a block of numbered ids to a list of pairs, oldest first. Each pair describes one packed
-        run: the positions of its ids in the block, and the encoded group that holds it.
+        Each key names a block of 256 consecutively numbered ids. The value is a list of ``(positions, group)`` pairs,
+        oldest first. ``group`` is an encoded group of results, and ``positions`` says which ids of the block it
+        contains.
         """
         self._ids_in_runs = 0
         self.size_bytes = 0
@@ -248,21 +259,23 @@ class IdempotencyTable:
         self._callers = _Queue()
         self._transient = _Queue()
         self._fresh: dict[Id, Answer] = {}
-        """The answers of the entry that is being applied."""
+        """The results recorded so far for the log entry that is being applied, by idempotency id."""
         self._fresh_runs: list[Run] = []
         self._fresh_mark = 0
         self._has_fresh_transient = False
         self._may_pack = False
-        """Whether the current log entry's ids may be packed (see ``id_runs``).
+        """Whether the idempotency ids of the current log entry may be stored in packed form (see ``id_runs``).
 
-        It is true if the entry has a ``MarkedId``, because that proves that all nodes can read packed ids.
+        It is true if any id in the entry is a ``MarkedId``. That type was introduced at the same feature level as
+        packing, so its presence proves that all nodes can read packed ids.
         """
         self._cached: tuple[bytes, dict[Id, Answer]] = (b"", {})
         """A cache of the last decoded group of ids. A retried batch looks up many ids of the same group in a row."""
         self._scopes: dict[str, int] = {}
-        """Maps an access token's name to the number of its stored ids, including those of the current log entry.
+        """Maps an access token's name to the number of idempotency ids stored for that token.
 
-        A packed run of ids counts as one. Tokens that have no ids are left out.
+        The ids of the current log entry are included. Ids that are packed together in a ``Run`` count as one id. Tokens
+        without ids have no item.
         """
         self.digest = 0
 
@@ -285,9 +298,10 @@ class IdempotencyTable:
 
     @property
     def highest_floor(self) -> int:
-        """The greatest call timestamp (*mark*) of any forgotten id, whether a client or a forwarding node made that id.
+        """The latest call start time (*mark*) of any idempotency id that the table has forgotten.
 
-        The mark of a new call must be above this value.
+        Unlike ``floor``, this also covers the ids that nodes generate for forwarded writes. A new call needs a mark
+        above this value to be accepted.
         """
         return max(self._callers.floor, self._transient.floor)
 
@@ -311,10 +325,10 @@ class IdempotencyTable:
         return Result(Code.MARK_EXPIRED, self._queue_of(id).floor, False, self.reach_ms(clock_ms))
 
     def reach_ms(self, clock_ms: int) -> int:
-        """Return how far back, in milliseconds, the table is complete: no younger id has been forgotten.
+        """Return the age, in milliseconds, up to which the table still has every idempotency id.
 
-        While the table is not full, ids are forgotten only because of their age, so the result is ``ID_AGE_MS_MAX``. It
-        is less if the table is full, or if keys have moved here from a Raft group that had forgotten younger ids.
+        Normally this is ``ID_AGE_MS_MAX``, the age at which ids expire. It is less if the table is full and has dropped
+        ids early. It is also less if keys have moved here from a Raft group that had dropped ids early.
         """
         reach_ms = ID_AGE_MS_MAX
         if self._callers.weight + GROUP_IDS_MAX > IDS_MAX:
@@ -322,9 +336,9 @@ class IdempotencyTable:
         return min(reach_ms, clock_ms - self._inherited_ms) if self._inherited_ms else reach_ms
 
     def note(self, id: Id | MarkedId) -> Id:
-        """Record the id's call timestamp (*mark*) for the current log entry, and return the id without it.
+        """Return the plain idempotency id inside ``id``, to be passed to ``record``.
 
-        Pass the returned id to ``record`` to store the command's result.
+        If ``id`` is a ``MarkedId``, its call timestamp (*mark*) is recorded for the current log entry.
         """
         if not isinstance(id, MarkedId):
             return id
@@ -339,9 +353,11 @@ class IdempotencyTable:
     def recall(self, id: Id, fingerprint: bytes) -> Answer | None:
         """Return the stored answer for the idempotency id ``id``, or None.
 
-        An answer stored under exactly this id is returned even if it was for a different command. The same id may also
-        be stored with or without an access token's name. An answer stored under that other form is returned only if its
-        command has the same ``fingerprint``.
+        An exact match of the id is always returned, even if it was stored for a different command.
+
+        One attempt of a write may pair the id with an access token's name while another does not. So if there is no
+        exact match, the other form of the id is looked up. Its answer is returned only if it is for the same command,
+        as shown by ``fingerprint``.
         """
         answer = self.find(id)
         if answer is not None or (isinstance(id, str) and not self._scopes) or is_transient(id):
@@ -354,7 +370,9 @@ class IdempotencyTable:
         return None
 
     def find(self, id: Id) -> Answer | None:
-        """The answer under exactly this id."""
+        """Return the answer stored for exactly this idempotency id, or None. Unlike ``recall``, try no other form of
+        it.
+        """
         answer = self._fresh.get(id)
         if answer is not None:
             return answer
@@ -386,9 +404,11 @@ class IdempotencyTable:
         """Take over idempotency ids from another Raft group, when slots (hash classes of keys) move here from that
         group.
 
-        ``runs`` holds the packed ids. The caller adds the unpacked ids with ``record`` in the same log entry. The other
-        arguments describe which ids the source group has already forgotten. This group needs to know that, because it
-        will receive the retries of calls whose ids the source has forgotten.
+        ``runs`` holds the ids that are in packed form. The caller adds the other ids with ``record``, in the same log
+        entry.
+
+        The remaining arguments describe how far the source group had already forgotten its ids. Retries of those old
+        calls will now arrive here, and this group must not mistake them for new calls.
         """
         self.note_mark(newest_mark)
         for run in runs:
@@ -410,7 +430,10 @@ class IdempotencyTable:
             self._scopes[id[0]] = count
 
     def close(self, index: int, clock_ms: int) -> None:
-        """End the entry at ``index``: store its ids as groups, and forget the oldest groups."""
+        """Finish the log entry at ``index``: store the idempotency ids that it recorded.
+
+        The oldest ids are then forgotten if they have expired or the table is full.
+        """
         if self._may_pack and len(self._fresh) >= id_runs.RUN_IDS_MIN:
             self._pack()
         mark = self._fresh_mark
@@ -494,15 +517,17 @@ class IdempotencyTable:
         return self.newest_mark > 0 or self._ids_in_runs > 0
 
     def groups(self) -> Iterator[bytes]:
-        """Return all encoded groups of ids as of this call: clients' ids first, then the ids of forwarded writes.
+        """Return all encoded groups of idempotency ids, as of this call.
 
-        Each of the two sequences is ordered oldest first. The table may change while the iterator is consumed.
+        The groups with clients' ids come first, oldest first. They are followed by the groups with ids that nodes
+        generated for forwarded writes, also oldest first. The table may change while the iterator is consumed.
         """
         return chain(self._callers.groups(), self._transient.groups())
 
     def groups_after(self, index: int) -> Iterator[tuple[Group, int]]:
-        """Yield each group of the entries after ``index``, with its encoded size. The table must not change
-        meanwhile.
+        """Yield the groups of idempotency ids that log entries after ``index`` have stored, each with its encoded size.
+
+        The table must not change during the iteration.
         """
         both = (self._callers.groups_after(index), self._transient.groups_after(index))
         return iter(merge(*both, key=lambda each: each[0].index))

@@ -1,17 +1,18 @@
-"""A lazily sorted index of keys, from which the pages of a scan are read. The tables of ``rows`` have no order.
+"""A lazily sorted index of keys, from which scans read. It is needed because the tables in ``rows`` are unordered.
 
 The index consists of *chunks* of a few thousand keys, each for one range of keys. A chunk has some sorted parts and an
 unsorted tail. A new key is only appended to its chunk, since most keys are written far more often than they are
-scanned. A reader sorts the tail of a chunk when it gets there. So no call sorts more than one chunk, even under a
+scanned. A scan sorts a chunk's tail when it reaches that chunk. So no call sorts more than one chunk, even after a
 million new keys or while a state is loaded.
 
-Removing a key only increments a counter. The key's string, called a *name* here, stays in the chunk until
-``CHUNK_KEYS`` of the chunk's keys are gone. So readers must skip names without a row, and a name that occurs twice
-because its key was removed and set again. Invariant: a chunk's number of keys is its number of names minus its count of
-gone keys, and if none is gone, each name occurs once.
+Removing a key only increments the chunk's counter of removed keys. The key's string, called a *name* here, stays in the
+chunk until ``CHUNK_KEYS`` keys have been removed from it. So readers must skip names that have no row. They must also
+skip duplicates, which occur when a key is removed and set again. Invariant: the number of keys in a chunk is its number
+of names minus its counter of removed keys. If that counter is 0, the chunk has no duplicates.
 
-The order is that of the keys' UTF-8 bytes, which is the same as Python's order by code points. Python's cyclic garbage
-collector needs 70 ms to visit a million names. It does so only once, when a node starts, and then leaves them alone.
+Keys are ordered by their UTF-8 bytes, which is the same as Python's order by code points.
+
+Python's cyclic garbage collector needs 70 ms to visit a million names. It visits them only once, when a node starts.
 """
 
 from __future__ import annotations
@@ -37,10 +38,11 @@ limit and ``CHUNK_KEYS`` halved, adding a key cost a third more.
 
 RUN_KEYS = 256
 RUNS_MAX = 16
-"""The maximum number of sorted lists of buffered keys (*runs*), and of sorted parts in one chunk.
+"""The maximum number of separately sorted lists of keys that the key index keeps before it merges them.
 
-Beyond this number the runs or parts are merged, because reading a page of a scan has to search each of them. A run or
-part stops growing once it has ``RUN_KEYS`` keys.
+The limit applies to the lists of buffered new keys (*runs*), and to the sorted parts within each chunk. It exists
+because a scan has to search each of these lists for every page. A run or part stops growing once it has ``RUN_KEYS``
+keys.
 """
 
 MAINTAINED_MAX: Final = 2
@@ -60,10 +62,10 @@ def end_of(prefix: str) -> str | None:
 
 
 def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterator[list[str]]:
-    """Merge the sorted parts of a chunk, and yield its keys from ``first`` on as sorted lists.
+    """Merge the sorted parts of a chunk, and yield the keys from ``first`` on as a series of sorted lists.
 
-    ``ends`` holds the offset at which each part ends. Each yielded list has ``size`` keys of the first part, plus the
-    keys of the other parts that fall in the same range.
+    ``ends`` holds the offset at which each part ends. Each yielded list is built by taking the next ``size`` keys of
+    the first part, and adding the keys of the other parts that lie in the same key range.
     """
     taken = [bisect_left(chunk, first, ends[part - 1] if part else 0, ends[part]) for part in range(len(ends))]
     for begin in range(taken[0], ends[0], size):
@@ -81,10 +83,11 @@ def _merged(chunk: list[str], ends: list[int], first: str, size: int) -> Iterato
 class KeyOrder:
     """A sorted set of keys in which adding and removing keys is cheap.
 
-    The owner appends each new key to ``fresh`` and each removed key to ``lost``, and calls ``settle`` after each log
-    entry. Removed keys stay in the internal lists for a while. So several methods take a function ``with_rows``, which
-    returns those keys of a list that still have a stored row. It is given a whole chunk of keys at once, to avoid one
-    call per key.
+    To add a key, append it to ``fresh``. To remove a key, append it to ``lost``. Call ``settle`` after each log entry.
+
+    Removed keys stay in the internal lists for a while. To filter them out, several methods take a callback
+    ``with_rows``. It receives a list of keys, and returns those that still exist in the store. It takes a list to avoid
+    one call per key.
     """
 
     __slots__ = ("_bounds", "_chunks", "_due", "_ends", "_gone", "fresh", "lost", "runs", "sorted_names")
@@ -99,7 +102,11 @@ class KeyOrder:
         self.lost: list[str] = []
         """Removed keys that have not been added to the per-chunk counts of removed keys (``_gone``) yet."""
         self.sorted_names = 0
-        """The total number of keys sorted in chunks so far. A scan over many chunks watches this to limit its work."""
+        """The total number of keys that the index has sorted so far.
+
+        A long scan compares this counter with its value at the start of the page, to limit the sorting done for one
+        page.
+        """
         self._bounds = [""]
         """The lower bound of each chunk. ``_chunks``, ``_ends`` and ``_gone`` are parallel to this list."""
         self._chunks: list[list[str]] = [[]]
@@ -151,7 +158,10 @@ class KeyOrder:
         return sum(map(len, self._chunks)) - sum(self._gone) + self._waiting() - len(self.lost)
 
     def count(self, first: str, end: str | None, with_rows: Callable[[list[str]], list[str]]) -> int:
-        """The number of keys from ``first`` up to but excluding ``end``. Only the two chunks at the ends are read."""
+        """Return the number of keys from ``first`` up to but excluding ``end``.
+
+        Only the first and the last chunk of the range are searched. The chunks in between are counted by their sizes.
+        """
         self._distribute()
         return (len(self) if end is None else self._rank(end, with_rows)) - self._rank(first, with_rows)
 
@@ -218,9 +228,10 @@ class KeyOrder:
         return bisect_right(self._bounds, key) - 1
 
     def _distribute_runs_to(self, place: int) -> None:
-        """Move the buffered keys in ``runs`` that belong to the chunk at position ``place`` into that chunk.
+        """Move buffered new keys from ``runs`` into the chunk at position ``place``, if they belong to its key range.
 
-        Keys of other chunks stay in ``runs``, because the scan page that is being read does not need them.
+        A scan calls this for the chunk that it is about to read. The keys of other chunks are not needed yet, and stay
+        buffered.
         """
         following = place + 1
         for run in self.runs:
@@ -280,9 +291,10 @@ class KeyOrder:
             start = stop
 
     def _sort_tail(self, place: int) -> None:
-        """Sort the unsorted keys at the end of the chunk at position ``place``, so that all its parts are sorted.
+        """Sort the unsorted keys at the end of the chunk at position ``place``.
 
-        The sorted parts are not merged while the chunk grows, because merging would cost a CPU cache miss for each key.
+        A chunk consists of several separately sorted parts. They are not merged into one while the chunk grows, because
+        merging would cost a CPU cache miss for each key.
         """
         chunk = self._chunks[place]
         ends = self._ends[place]

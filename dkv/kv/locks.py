@@ -48,24 +48,27 @@ That many take about 50 MB of memory, and a checkpoint needs 1 ms to list them.
 """
 
 WAITING_MAX: Final = 1000
-"""The most waiters for one lock. Each change of the lock hashes them all, which takes 0.1 ms."""
+"""The maximum number of clients that may wait for one lock.
+
+Each change of a lock hashes all its waiters for the state's digest, which takes 0.1 ms at this limit.
+"""
 
 NAME_BYTES_MAX: Final = 512
 LABEL_BYTES_MAX: Final = 256
 """The maximum size of a lock holder's label, in bytes of UTF-8. ``NAME_BYTES_MAX`` limits a lock's name likewise."""
 
 UNCLAIMED_MS: Final = 5000
-"""When a lock is passed to a waiter, the time within which that waiter must renew the lock to keep it.
+"""How long a waiter that has just been granted a lock has to renew it, before it loses the lock again.
 
-It is long enough for a leader election. It equals the time for which a waiter keeps its place in the queue without
-repeating its request (``dkv.store.locks.PLACE_S``).
+The time is long enough to outlast a leader election. It equals ``dkv.store.locks.PLACE_S``, the time for which a waiter
+keeps its place in the queue without repeating its request.
 """
 
 GRANTS_KEPT: Final = 4096
-"""How many of the most recent lock grants are kept, so that the store can wake the clients that waited for them.
+"""How many of the most recent lock grants are remembered, so that the waiting clients can be woken.
 
-The store checks for new grants after each iteration of the node's Raft loop, and one iteration makes fewer grants than
-this. The list of grants is not part of the replicated state.
+The store checks for new grants after each iteration of the node's Raft loop. No grant is missed, because one iteration
+makes fewer grants than this. The list of grants is not part of the replicated state.
 """
 
 
@@ -132,9 +135,9 @@ def lock(name: str, id: str, ttl_ms: int, *, label: str = "", wait_ms: int = 0, 
 
 
 def renew_lock(name: str, id: str, ttl_ms: int, token: int, command_id: str = "") -> Command:
-    """Make the command that renews the grant with the fencing token ``token``, to last ``ttl_ms`` from then on.
+    """Build the command that renews a lock, so that it expires ``ttl_ms`` after the command is applied.
 
-    Raises ``BadRequest`` or ``TooLarge``.
+    ``token`` is the fencing token that the holder received with the lock. Raises ``BadRequest`` or ``TooLarge``.
     """
     _validate(name, id, ttl_ms, command_id)
     return Command(Op.RENEW_LOCK, name, id, token, ttl_ms, command_id)
@@ -226,14 +229,16 @@ class Locks:
         self.count = 0
         self.grants: deque[Grant] = deque(maxlen=GRANTS_KEPT)
         self.must_be_claimed = False
-        """Whether a lock that is passed on lasts at most ``UNCLAIMED_MS`` until it is renewed. True from feature level
-        5 on.
+        """Whether a waiter that is granted a lock must renew it within ``UNCLAIMED_MS`` to keep it.
+
+        This frees the lock early if the waiter has died.
+        True from feature level 5 on.
         """
         self.keeps_grants = False
-        """Whether a repeated lock request by the holder can only extend the lock, and never shorten it.
+        """Whether a lock's expiry is never moved earlier when its holder requests the lock again.
 
-        This matters because a delayed old request may arrive after a newer request was promised a later expiry. True
-        from feature level 7 on.
+        Otherwise a delayed old request could shorten the lock, after the reply to a newer request had promised a later
+        expiry. True from feature level 7 on.
         """
         self._kept_since = 0
         """The fencing token of the newest grant that has been dropped from ``grants``."""
@@ -245,10 +250,12 @@ class Locks:
     # Writing
 
     def execute(self, command: Command, index: int, clock_ms: int) -> Result:
-        """Apply a lock command of the entry at ``index``.
+        """Apply a lock command from the log entry at ``index``. Raises ``BadBatch`` if the command's value is
+        malformed.
 
-        The result's ``revision`` is the lock's fencing token, whichever client holds it. ``found`` says whether the
-        asking client holds the lock or, for a release, held it. Raises ``BadBatch`` for a malformed value.
+        In the result, ``revision`` is the fencing token of the lock's holder, even if that is another client. ``found``
+        says whether the requesting client now holds the lock. For a release, ``found`` says whether that client held
+        the lock before.
         """
         self._expire_if_due(command.key, index, clock_ms)
         if command.op is Op.LOCK:
@@ -308,7 +315,10 @@ class Locks:
         return Result(Code.OK, 0 if lock is None else lock.token, False)
 
     def _revoke(self, command: Command, index: int, clock_ms: int) -> Result:
-        """Revoke a grant. The result has the current grant's token, and ``found`` says whether there was a grant."""
+        """Revoke a lock from its holder.
+
+        In the result, ``revision`` is the holder's fencing token, and ``found`` says whether the lock was held.
+        """
         name = command.key
         lock = self._locks.get(command.key)
         if lock is None:
@@ -372,7 +382,7 @@ class Locks:
     # Reading
 
     def get(self, name: str, clock_ms: int) -> Lock | None:
-        """Return the lock with the waiters whose time is not over, or None if it is free or has expired."""
+        """Return the lock ``name``, or None if it is free or has expired. Waiters that have timed out are left out."""
         lock = self._locks.get(name)
         if lock is None or lock.holder.until_ms <= clock_ms:
             return None
@@ -388,7 +398,10 @@ class Locks:
         return [(name, lock) for name in nsmallest(limit, names) if (lock := self.get(name, clock_ms)) is not None]
 
     def grants_since(self, token: int) -> list[Grant] | None:
-        """The grants after the one with this token, or None if some of them are no longer kept."""
+        """Return the lock grants made after the grant with the fencing token ``token``, oldest first.
+
+        Returns None if some of them are too old to be still in ``grants``.
+        """
         if token < self._kept_since:
             return None
         newer = list(takewhile(lambda grant: grant.token > token, reversed(self.grants)))
@@ -431,7 +444,7 @@ class Locks:
 
 
 def _waiting(lock: Lock, clock_ms: int) -> tuple[Claim, ...]:
-    """The waiters whose waiting time is not over."""
+    """Return the lock's waiters that have not timed out at ``clock_ms``."""
     if all(claim.until_ms > clock_ms for claim in lock.waiting):
         return lock.waiting
     return tuple(claim for claim in lock.waiting if claim.until_ms > clock_ms)

@@ -27,16 +27,16 @@ from typing import Final, NamedTuple
 MARK_STEP_MS: Final = 100
 """The granularity of *marks*, the timestamps that clients attach to their calls (see ``MarkClock``).
 
-Marks are rounded down to multiples of this value. Successive requests then have identical HTTP headers, so a node can
-reuse the cached parsed headers (``dkv.api.lane.heads``).
+Marks are rounded down to multiples of this value, so that a client's successive requests have identical HTTP headers. A
+node can then take the parsed headers from its cache (``dkv.api.lane.heads``).
 """
 
 
 class Promise(NamedTuple):
-    """The time for which a reply guarantees a lock: ``waited_s + ttl_s`` seconds from the request's arrival.
+    """How long a client is guaranteed to hold a lock: ``waited_s + ttl_s`` seconds from the arrival of its request.
 
-    ``waited_s`` is the part that has already passed while the request was at the node. ``ttl_s`` is the part that
-    remains.
+    ``waited_s`` is the time that has already passed while the node handled the request. ``ttl_s`` is the time that
+    remains when the reply is sent.
     """
 
     ttl_s: float
@@ -44,12 +44,14 @@ class Promise(NamedTuple):
 
 
 def promise(left_ms: int, *, arrived_at: float, submitted_at: float, now: float) -> Promise:
-    """Compute for how long a reply may guarantee a lock that expires in ``left_ms`` on the replicated state's clock.
+    """Compute how long a reply may promise a client that it holds a lock.
 
-    ``arrived_at`` is when the request arrived, and ``submitted_at`` is when its last log entry was submitted. Both are
-    monotonic times, like ``now``. ``left_ms`` must be read from a state that includes an entry proposed at
-    ``submitted_at`` or later. Both returned durations are rounded down to milliseconds, because the client relies on
-    their sum.
+    ``left_ms`` is the time until the lock expires, by the replicated state's clock. It must be read from a state that
+    includes a log entry proposed at ``submitted_at`` or later.
+
+    ``arrived_at`` is when the request arrived, and ``submitted_at`` is when the request's last log entry was submitted.
+    Both are monotonic times, like ``now``. The two returned durations are rounded down to milliseconds, because the
+    client relies on their sum.
     """
     held_ms = int((submitted_at - arrived_at) * 1000) + left_ms - 1  # The entry's own time was rounded down too.
     waited_ms = min(int((now - arrived_at) * 1000), held_ms)
@@ -88,7 +90,8 @@ class LogClock:
     """One node's estimate of the *log's time*, which is the timestamp that a leader writes into each log entry.
 
     In all methods, ``state_ms`` is the greatest timestamp of any applied entry. ``now`` is in seconds, and must come
-    from a clock that never goes back. If the result will be written into an entry, that clock must be ``LedTime``.
+    from a clock that never goes back. To compute a timestamp for a new entry, take ``now`` from ``LedTime``, the clock
+    that stops while there is no leader.
     """
 
     __slots__ = ("_ahead_ms", "_index")
@@ -101,11 +104,12 @@ class LogClock:
         """
 
     def follow(self, index: int, state_ms: int, now: float, *, leads: bool) -> None:
-        """Synchronize this clock with ``state_ms``, the newest applied timestamp. Call once per Raft loop iteration.
+        """Synchronize this clock with the applied log entries. Call this once per iteration of the Raft loop.
 
-        ``index`` is the log index of the last applied batch. On a follower, each newly applied batch sets this clock.
-        On the leader it does not: the leader's batch was timestamped shortly before it was applied, so setting the
-        clock would lose that interval every time.
+        ``index`` is the log index of the last applied batch, and ``state_ms`` is the newest applied timestamp. A
+        follower sets its clock to ``state_ms`` whenever a new batch has been applied. The leader does not, because it
+        made that timestamp itself a moment earlier. Setting the clock back to it would lose that moment with every
+        batch.
         """
         if index != self._index:
             self._index = index
@@ -121,9 +125,10 @@ class LogClock:
         return self._ahead_ms is not None
 
     def time_ms(self, state_ms: int, now: float) -> int:
-        """Return the timestamp for the next entry, if this node leads.
+        """Return the timestamp that this node would write into the next log entry as the leader.
 
-        If the log has no time yet, the caller passes the wall clock as ``state_ms``.
+        ``state_ms`` is the greatest timestamp of any applied entry. If no entry has a timestamp yet, the caller passes
+        the wall clock time instead.
         """
         now_ms = int(now * 1000)
         # A former leader's last entries may be applied after this leader began, and carry a later time.
@@ -139,9 +144,9 @@ class MarkClock:
     idempotency ids, it remembers the greatest mark among them, called its *floor*. The group refuses an unknown id
     whose mark is at or below the floor, because that write may have run already (see ``idempotency``).
 
-    So a new mark must be above the floors of all groups on this node. It starts from the current log timestamp. It is
-    then raised to at least the newest mark that any group has recorded, and above every floor. So new calls are
-    accepted even if the groups' clocks differ, or if a client has sent an invented mark.
+    A new mark is normally the current log timestamp. If necessary, it is raised so that it is above the floors of all
+    groups on this node, and at least as high as any mark that those groups have recorded. So new calls are accepted
+    even if the groups' clocks differ, or if a client has sent an invented mark.
     """
 
     __slots__ = ("_clock",)
@@ -150,10 +155,11 @@ class MarkClock:
         self._clock = LogClock()
 
     def mark(self, least: int, floor: int, now: float) -> int:
-        """Return a timestamp (*mark*) for a client's next call. It is above ``floor``, and not below the previous mark.
+        """Return the timestamp (*mark*) that a client should attach to its next call.
 
-        ``least`` is the minimum to start from: the current log timestamp, or the newest recorded mark if that is
-        greater.
+        ``floor`` is the greatest mark of any forgotten idempotency id, and the result is above it. The result is also
+        never below the previous one. ``least`` is the value to start from: the current log timestamp, or the newest
+        recorded mark if that is greater.
         """
         above_floor = (floor // MARK_STEP_MS + 1) * MARK_STEP_MS
         time_ms = self._clock.time_ms(max(least, above_floor), now)

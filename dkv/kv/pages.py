@@ -1,9 +1,11 @@
-"""Reads one page of a scan: consecutive keys with their values, all from one state.
+"""Reads one page of a scan: consecutive keys with their values, all from the same version of the state.
 
-A page has limits on its keys, its bytes and the index items examined, so that reading it blocks the node no longer than
-a large batch does. The sorted key index (``key_order``) may still list expired and removed keys. Its items are
-therefore called *names*, and only some names have a row. So a page may have few keys or none, and still give the
-position at which the next page begins.
+The sorted key index (``key_order``) may still list keys that have expired or were removed. Its items are called *names*
+here, since not all of them are existing keys.
+
+A page is limited in its number of keys, its size in bytes, and the number of names examined. So reading a page blocks
+the node no longer than a large batch does. Because of the limit on names, a page may have few keys or none even though
+more pages follow. It still gives the position at which the next page begins.
 """
 
 from __future__ import annotations
@@ -25,7 +27,10 @@ from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
 
 PAGE_KEYS_MAX: Final = 1000
-"""The most keys in a page. Reading and answering this many takes some 2 ms, as long as applying the largest entry."""
+"""The maximum number of keys in one page of a scan.
+
+Reading and sending this many keys takes about 2 ms, which is as long as applying the largest log entry.
+"""
 
 PAGE_BYTES_MAX = 1024 * 1024
 """The maximum total size of the values in one page of a scan, which equals the default size limit of a single value.
@@ -40,10 +45,10 @@ Examining this many takes about 3 ms.
 """
 
 PAGE_SORTED_NAMES_MAX: Final = 100_000
-"""The maximum number of keys that are sorted for one page of a scan that lists folders. That takes about 20 ms.
+"""The maximum number of keys that the key index may sort for one page of a scan. That takes about 20 ms.
 
-The limit is needed because each folder may lie in a different chunk of the key index, and a chunk is sorted when it is
-first read.
+The index sorts each of its chunks when the chunk is first read. A scan with a delimiter jumps from one folder (common
+key prefix) to the next, so a single page could otherwise cause many chunks to be sorted.
 """
 
 FOLDER: Final = Row("", 0)
@@ -61,9 +66,10 @@ _dates = msgspec.msgpack.Decoder(Dates).decode
 
 
 def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = None, visible: bytes = b"") -> Page:
-    """Read a page of the current state or, if ``view`` is given, of the state when that view was opened.
+    """Read one page of a scan. If ``view`` is given, read the state as it was when that view was opened.
 
-    In a sharded cluster, ``visible`` says which slots' keys may be shown (see ``Shard.visible``); empty means all.
+    In a sharded cluster, ``visible`` selects the slots (hash classes of keys) whose keys may be returned (see
+    ``Shard.visible``). An empty ``visible`` selects all slots.
     """
     if view is not None:
         clock_ms = view.clock_ms
@@ -126,10 +132,12 @@ def count_keys(
 ) -> tuple[int, str | None]:
     """Count the keys with ``prefix`` that sort after the key ``after``.
 
-    Returns the count, and the key after which to continue counting, or None if the count is complete. Normally the key
-    index gives the complete count at once. But while slots move between Raft groups, or when very many keys have just
-    expired, each key has to be examined, one page per call. The later calls then need a ``view`` of the state that the
-    first call saw.
+    Returns ``(count, last)``. ``last`` is None if the count is complete. Otherwise, call this again with ``last`` as
+    ``after``, and add up the counts.
+
+    Normally the key index gives the complete count at once. But while slots move between Raft groups, or when very many
+    keys have just expired, each key has to be examined, one page per call. The later calls then need a ``view`` of the
+    state that the first call saw.
     """
     count = None if visible or view is not None else rows.count_between(_first(prefix, after), end_of(prefix), clock_ms)
     if count is not None:
@@ -148,10 +156,11 @@ def _first(prefix: str, after: str) -> str:
 
 
 def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> bool:
-    """Return whether a scan may show this row: it has not expired, and its prefix has not been deleted.
+    """Return whether a scan may show this row: it has not expired, and no prefix deletion covers it.
 
-    Keys of deleted prefixes are not in the current key index, so the second check is needed only when reading through a
-    ``view``. A view also lists those keys, because it may have been opened before their deletion.
+    Prefix deletions are checked only when reading through a ``view``. A normal scan never sees the deleted keys,
+    because they are removed from the key index at once. A scan through a view does see them, since the view may be
+    older than their deletion.
     """
     if row.expires_ms and row.expires_ms <= clock_ms:
         return False
@@ -159,9 +168,9 @@ def _is_visible(key: str, row: Row, clock_ms: int, view: ReadView | None) -> boo
 
 
 def _names(query: Query, after: str, rows: Rows, view: ReadView | None) -> Iterator[str]:
-    """Yield the key index's items that match the query and sort after ``after``.
+    """Yield the keys in the key index that match ``query`` and sort after ``after``. They may include removed keys.
 
-    If ``after`` is a folder, all keys in that folder are skipped.
+    If ``after`` is a folder (a key prefix that ends in the query's delimiter), all keys in that folder are skipped.
     """
     first = end_of(after) if after == _folder_of(after, query) else _first(query.prefix, after)
     if first is None:

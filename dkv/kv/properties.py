@@ -37,7 +37,7 @@ class Space(Enum):
     FREES = auto()
     """The command is accepted when memory is full, and may use the reserved disk space (``dkv.raft.storage.space``).
 
-    This is for commands that free space, and for commands without which a lock holder would lose its lock.
+    This is for commands that free space, and for commands that a client needs to keep a lock that it holds.
     """
 
 
@@ -56,7 +56,7 @@ class Properties(NamedTuple):
     is_urgent: bool
     """Whether the command is exempt from write throttling (``dkv.raft.pacing``).
 
-    Such commands are not delayed because other requests may be waiting for their keys or their lock.
+    Delaying such a command would also delay other requests that are waiting for the keys or the lock that it affects.
     """
 
 

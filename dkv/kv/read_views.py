@@ -17,7 +17,7 @@ from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""The maximum memory that one read view may use for the old values of keys that changed after it was opened.
+"""The memory limit of one read view, which saves the old value of each key that changes while the view is open.
 
 At 18,000 changes per second of 100 bytes each, the limit is reached after 15 seconds. A scan can read two million keys
 in that time.
@@ -71,7 +71,10 @@ class ReadView:
         """
 
     def note(self, key: str, record: bytes | None) -> None:
-        """Save the encoded row that ``key`` had before a change, or None if it had none. Later changes are ignored."""
+        """Save the encoded row that ``key`` had before a change. ``record`` is None if the key did not exist.
+
+        Only the first change of each key is saved, because the view needs the row from the time when it was opened.
+        """
         if key in self._notes or self.is_lost:
             return
         self._notes[key] = record

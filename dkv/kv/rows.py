@@ -1,17 +1,18 @@
 """The in-memory storage of keys and their rows, which a snapshot can read while writes continue.
 
-A row is stored as a *record*: one bytes object with the row's hash (its contribution to the state's digest, see
-``digest``), followed by the row in MessagePack. So a write encodes and hashes only once, and the hash of the replaced
-row need not be recomputed. A snapshot is written and loaded without decoding; only reads decode. One bytes object is
-also smaller than the two or three objects of a decoded row: 170 bytes instead of 240, for a value of 100 bytes.
+A row is stored as a *record*: one bytes object with the row's hash, followed by the row in MessagePack. The hash is the
+row's contribution to the state's digest (see ``digest``). So a write encodes and hashes only once, and the hash of the
+replaced row need not be recomputed. A snapshot is written and loaded without decoding; only reads decode. A record is
+also smaller than a decoded row: 170 bytes instead of 240, for a value of 100 bytes.
 
-While a snapshot runs, the tables are left unchanged. Changes go into an overlay dict, which lookups check first.
-Afterwards each log entry merges a few of them into the tables. So a write during a snapshot costs no more than any
-other write, and never waits. The few system keys have their own table, which is copied for a snapshot.
+Keys are spread over many dicts (*tables*) by their hash, because resizing a single dict of a million rows would stall
+the node. No other code depends on which table holds a key, so that hash may differ between processes. Python's cyclic
+garbage collector does not track dicts that hold only text and bytes, so a million rows add no collection time.
 
-Keys are spread over many tables by their hash, because resizing a single dict of a million rows would stall the node.
-That hash may differ between processes, since no other code depends on which table holds a key. Python's cyclic garbage
-collector does not track dicts that hold only text and bytes, so a million rows add no collection time.
+While a snapshot runs, the tables are left unchanged. Changes go into a separate dict, the *overlay*, which lookups
+check first. After the snapshot, each log entry merges a few of those changes into the tables. So a write during a
+snapshot costs no more than any other write, and never waits. The few system keys have their own table, which is copied
+for a snapshot.
 """
 
 from __future__ import annotations
@@ -36,24 +37,27 @@ from dkv.kv.key_order import KeyOrder, end_of
 from dkv.kv.read_views import ReadView
 
 TABLES = 127
-"""The number of dicts over which users' keys are spread.
+"""The number of dicts over which users' keys are spread, by ``hash(key) % TABLES``.
 
-With a million rows each has 8,000, and growing one takes a quarter of a millisecond. With 4096 small tables, a
-checkpoint of a million rows took a fifth longer to load, because of cache misses. The number is prime, so that the
-choice of the table is independent of the hash's low bits, by which a dict finds its keys. With a power of two, all keys
-of a table would collide.
+With a million rows, each dict has 8,000 rows, and resizing one takes a quarter of a millisecond. More dicts would be
+slower: with 4096, a checkpoint of a million rows took a fifth longer to load, because of cache misses.
+
+The number is prime, because a dict locates a key by the low bits of its hash. With a power of two, all keys in one dict
+would have the same low bits, and would collide.
 """
 
 UNCOUNTED_MAX: Final = 256
-"""Rows' hashes are added to the digest in batches of about this many: enough to make it cheap, and few enough to stay
-in the CPU's cache.
+"""The approximate number of row hashes that are collected before they are added to the state's digest together.
+
+A batch of this size is large enough to be cheap per row, and small enough to stay in the CPU cache.
 """
 
 MERGE_STEP = 256
-"""How many writes made during a snapshot each later log entry merges from the overlay into the main tables.
+"""The number of buffered writes that each log entry merges into the main tables after a snapshot has ended.
 
-The entry merges one more for each of its commands. That takes about 0.2 ms. Checkpoints are many thousand entries or
-many megabytes of commands apart, so the overlay is nearly always empty before the next checkpoint.
+While a snapshot runs, writes are buffered in a separate dict, the *overlay*. Merging this many takes about 0.2 ms. An
+entry also merges one further write for each of its commands. Checkpoints are many thousand entries or many megabytes of
+commands apart, so the overlay is nearly always empty before the next one begins.
 """
 
 
@@ -72,19 +76,20 @@ key was created if that differs from the row's revision.
 # elements is therefore written with the longer header that MessagePack also allows.
 _PLAIN: Final = 0x92
 _AGED: Final = 0x94
-"""The MessagePack header of an encoded row that never expires and also stores its key's creation revision.
+"""The first byte of a row that is encoded as a MessagePack array of four elements.
 
-Such a row is an array of four elements, with the creation revision last. ``_PLAIN`` above is the header of a row that
-never expires and has only two elements, the value and the revision.
+This form is used for a row that never expires and stores its key's creation revision, which is the last element.
+``_PLAIN`` is the first byte of a row that has only two elements, the value and the revision.
 """
 _EXPIRES: Final = b"\xdc\x00\x04"
 _AGED_HEADER: Final = b"\x94"
 _NO_EXPIRY_HEADERS: Final = (b"\x92", _AGED_HEADER)
 _AGE_BYTES: Final = 10
-"""The length of the last two elements of an encoded row that has a creation revision and never expires.
+"""The size of the tail of an encoded row that never expires and stores its key's creation revision.
 
-They are a 0 for "never expires", and the creation revision as a type byte plus eight bytes. A set copies these bytes
-unchanged from the old row, because decoding them would cost a tenth of the time of a set in a batch.
+The tail is one byte for the expiry time (0, meaning never), and nine bytes for the creation revision. When the key is
+overwritten, the tail is copied to the new row without being decoded. Decoding it would cost a tenth of the time of a
+set in a batch.
 """
 
 _hash_of = itemgetter(slice(DIGEST_BYTES))
@@ -94,13 +99,18 @@ Table = dict[str, Record]
 
 
 def hash_row(key: str, data: bytes) -> bytes:
-    """Hash a row with its key. ``data`` is the row's MessagePack, which delimits itself, so no separator is needed."""
+    """Hash a row together with its key. ``data`` is the row encoded as MessagePack.
+
+    The two are concatenated without a separator. That is unambiguous, because MessagePack data determines its own
+    length.
+    """
     return hash_row_bytes(data + key.encode())
 
 
 def rehashed(records: Table) -> tuple[Table, int]:
-    """Recompute the hashes of records from an older checkpoint format. Return the new records, and the sum of the old
-    hashes minus the sum of the new ones.
+    """Recompute the row hashes in ``records``, which come from an older checkpoint format with another hash function.
+
+    Returns the new records, and the difference ``sum(old hashes) - sum(new hashes)``.
     """
     ours = {key: hash_row(key, _data_of(record)) + _data_of(record) for key, record in records.items()}
     return ours, _sum(records) - _sum(ours)
@@ -161,7 +171,10 @@ class Rows:
         self._system_rows: Mapping[str, Row] | None = None
         """A cache of the decoded system rows, until one of them changes."""
         self._overlay: dict[str, Record | None] = {}
-        """The writes made during a snapshot that are not merged into the main tables yet. None marks a removed key."""
+        """A buffer for the writes made while a snapshot is reading the main tables, until they are merged into those.
+
+        A value of None means that the key was removed.
+        """
         self._shared = False
         """Whether a running snapshot reads the tables."""
         self.count = 0
@@ -174,7 +187,7 @@ class Rows:
         self.deletions: list[Deletion] = []
         """The deleted prefixes whose rows are not all removed yet, oldest first."""
         self.views: list[ReadView] = []
-        """The open read views. Each is given a key's old record when the key changes."""
+        """The open point-in-time views of the state. When a key changes, each view is given the key's old row."""
         self.deferred_free = DeferredFree()
         self._digest = 0
         self._added_hashes: list[bytes] = []
@@ -219,7 +232,7 @@ class Rows:
         return self._find(key)
 
     def live_records(self, keys: list[str], clock_ms: int) -> list[Record] | None:
-        """The records of these users' keys, or None if one of them is missing or has expired."""
+        """Return the encoded rows of ``keys``, or None if any key is missing or has expired. Only for users' keys."""
         tables = self._tables
         has_overlay = bool(self._overlay)
         records: list[Record] = []
@@ -295,7 +308,7 @@ class Rows:
         return found
 
     def _notify_views(self, key: str, record: Record | None) -> None:
-        """Give the open read views the record that ``key`` had before this change."""
+        """Pass the old encoded row of ``key`` to each open read view, so that the view can keep showing that row."""
         if key < "\x01":
             return
         for view in self.views:
@@ -304,10 +317,10 @@ class Rows:
             self.views = [view for view in self.views if not view.is_lost]
 
     def _store(self, key: str, record: Record) -> None:
-        """Store an encoded row.
+        """Store an encoded row in the right dict.
 
-        A system key goes into the system table. A user's key goes into the overlay while a snapshot is running, and
-        otherwise into its main table.
+        A system key goes into the system table. A user's key normally goes into its main table. While a snapshot is
+        reading the main tables, it goes into the write buffer (``_overlay``) instead.
         """
         if key < "\x01":
             self._system[key] = record
@@ -319,10 +332,10 @@ class Rows:
             self._tables[hash(key) % TABLES][key] = record
 
     def _prepare_to_replace(self, key: str, old: Record, clock_ms: int) -> tuple[bool, int]:
-        """Prepare to overwrite the row ``old``: remove it from the expiry index, and return two values.
+        """Prepare to overwrite the encoded row ``old``, by removing its key from the expiry index.
 
-        The first says whether the old row had not expired yet. The second is the ``created`` revision to store in the
-        new row.
+        Returns ``(found, created)``. ``found`` is true if the old row had not expired. ``created`` is the key's
+        creation revision, to be stored in the new row.
         """
         dates = _decode_dates(old[DIGEST_BYTES:])
         if dates.expires_ms:
@@ -381,9 +394,10 @@ class Rows:
         return record
 
     def _remove_from_order(self, key: str, record: Record) -> bool:
-        """Remove a key from the sorted index that lists it, after its row was removed.
+        """Remove ``key`` from the sorted key index. Call this after the key's row, ``record``, has been removed.
 
-        Returns whether the key was visible to readers, that is, neither a system key nor covered by a prefix deletion.
+        If a prefix deletion covers the row, the key is removed from that deletion's own index instead. Returns whether
+        the key was visible to readers, that is, neither a system key nor covered by a prefix deletion.
         """
         if key < "\x01":
             return False
@@ -460,8 +474,9 @@ class Rows:
         return self.order.count(first, end, self.with_rows) - len(expired)
 
     def clear(self, count_max: int) -> None:
-        """Remove up to ``count_max`` of the rows that remain from deleted prefixes: oldest deletion first, in key
-        order.
+        """Remove up to ``count_max`` rows whose prefix has been deleted, but which are still stored.
+
+        The oldest prefix deletion is processed first, and its rows are removed in key order.
         """
         while self.deletions and count_max:
             deletion = self.deletions[0]
@@ -509,11 +524,13 @@ class Rows:
         return record
 
     def restore(self, records: Table) -> None:
-        """Add encoded rows from a checkpoint. None of the keys may exist yet; a duplicate causes a digest mismatch.
+        """Add encoded rows from a checkpoint.
 
-        The stored hashes are trusted, because ``share`` verified them when the checkpoint was written, and the
-        checkpoint has its own checksums. Hashing the rows again would make a node's startup 50 % slower. Raises
+        None of the keys may exist yet. A duplicate key is detected later, as a mismatch of the state's digest. Raises
         ``commands.UNREADABLE`` if a row with an expiry time is malformed.
+
+        The rows' stored hashes are not verified, because that would make a node's startup 50 % slower. They were
+        verified by ``share`` when the checkpoint was written, and the checkpoint has its own checksums.
         """
         tables = self._tables
         fresh = self.order.fresh
@@ -535,9 +552,10 @@ class Rows:
         self.size_bytes += sum(map(len, records.values())) - DIGEST_BYTES * len(records) + utf8_bytes("".join(records))
 
     def _assign_hidden_keys(self, records: Table, first: int) -> None:
-        """Move restored keys that belong to a pending prefix deletion from the main key index to that deletion's index.
+        """Hide the keys just loaded from a checkpoint that a pending prefix deletion has already deleted.
 
-        Only the keys just restored from a checkpoint are examined, which are ``order.fresh[first:]``.
+        Each such key is moved from the main key index to the index of that deletion. The keys just loaded are
+        ``order.fresh[first:]``.
         """
         new = self.order.fresh[first:]
         del self.order.fresh[first:]
@@ -564,7 +582,9 @@ class Rows:
                 yield key, changed
 
     def current(self, key: str) -> Record | None:
-        """Return the key's encoded row as a running snapshot sees it, ignoring the newer writes in the overlay."""
+        """Return the key's encoded row as the running snapshot sees it, ignoring writes made since the
+        snapshot began.
+        """
         return self._tables[hash(key) % TABLES].get(key)
 
     def share(self, step: int) -> Iterator[Table]:
@@ -584,11 +604,14 @@ class Rows:
 
     @property
     def is_merged(self) -> bool:
-        """Whether all writes made during a snapshot have been merged from the overlay into the main tables."""
+        """Whether all writes that were buffered during a snapshot have been merged into the main tables."""
         return not self._overlay
 
     def merge(self, count_max: int) -> None:
-        """Move up to ``count_max`` changes from the overlay into the tables, unless a snapshot is reading them."""
+        """Merge up to ``count_max`` writes that were buffered during a snapshot into the main tables.
+
+        This does nothing while a snapshot is still reading the tables.
+        """
         if self._shared or not self._overlay:
             return
         for _ in range(min(count_max, len(self._overlay))):

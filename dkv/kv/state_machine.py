@@ -1,11 +1,12 @@
-"""The replicated state machine: keys, locks, answered idempotency ids and a clock, changed only by log entries.
+"""The replicated state machine: keys, locks, stored results of idempotency ids, and a clock.
 
-It implements ``dkv.raft.contracts.StateMachine``. Invariant: the same entries give the same results and the same
-``digest`` on every node, whether the node applied all entries, or loaded a snapshot and applied the rest.
+It implements ``dkv.raft.contracts.StateMachine``, and only log entries change it. Invariant: the same entries give the
+same results and the same ``digest`` on every node. This holds whether the node applied all entries, or loaded a
+snapshot and applied the rest.
 
-The state's clock is the greatest ``time_ms`` of any entry. A key is invisible to every command and read as soon as that
-clock reaches its ``expires_ms``. Its row is *swept* a little later: each entry begins by removing up to
-``SWEEP_ROWS_MAX`` expired rows, in an order that the state alone decides.
+The state's clock is the greatest ``time_ms`` of any entry. A key becomes invisible as soon as that clock reaches its
+``expires_ms``. Its row is removed (*swept*) a little later: each entry begins by removing up to ``SWEEP_ROWS_MAX``
+expired rows. The order of removal depends only on the state, so it is the same on every node.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ SWEEP_ROWS_MAX = 1000
 """The most expired rows that one entry removes, which takes two to three milliseconds."""
 
 PREPARE_STEP = 2000
-"""The number of writes made during a snapshot that one ``prepare`` call merges into the main tables, in about 2 ms."""
+"""How many writes one ``prepare`` call merges into the main tables, which takes about 2 ms.
+
+These are writes that were buffered while the last snapshot was running.
+"""
 
 RETIRE_STEP: Final = 2000
 """The number of rows or ids that ``retire`` drops in one step, which takes well under a millisecond."""
@@ -130,12 +134,17 @@ class KeyValue:
         self.locks = Locks()
         """The locks. Only ``apply`` may change them."""
         self.recent_digests: dict[int, str] = {}
-        """Maps the latest multiples of ``DIGEST_INTERVAL_ENTRIES`` to the ``digest`` at that index. Not saved in
-        checkpoints.
+        """The latest saved hashes of the state (``digest``), by log index, for comparison with other replicas.
+
+        A hash is saved at each index that is a multiple of ``DIGEST_INTERVAL_ENTRIES``. Checkpoints do not include
+        them.
         """
         self._freezing = False
         self._set_results = (Result(_OK, 0, False), Result(_OK, 0, True))
-        """The two possible results of a set in the current entry: for a key without a value, and for a key with one."""
+        """The two results that a set can have in the current log entry, built once and reused.
+
+        The first is for a key that did not exist, and the second for a key that is overwritten.
+        """
         self._system: Mapping[str, Row] = {}
         self.feature_level = features.FIRST
         """The cluster's feature level (``features``). A new level takes effect with the entry after the one that wrote
@@ -147,9 +156,10 @@ class KeyValue:
     # Writing
 
     def apply(self, index: int, payload: bytes) -> list[Result]:
-        """Apply the batch of the entry at ``index``, and return a result for each of its commands.
+        """Apply the log entry at ``index``, and return a result for each command in its payload.
 
-        Raises ``FatalError`` if the payload is no batch. It was one when it was proposed, so the log is damaged.
+        Raises ``FatalError`` if the payload cannot be decoded as a ``Batch``. Only valid batches are proposed, so that
+        means that the log is damaged.
         """
         assert index > self.applied_index, f"entry {index} comes after {self.applied_index} was applied"
         try:
@@ -244,7 +254,9 @@ class KeyValue:
         return self._execute_once(command) if command.id else self._change(command)
 
     def _execute_once(self, command: Command) -> Result:
-        """Execute a command that has an idempotency id, unless the id was answered before."""
+        """Execute a command that has an idempotency id. If a result is already stored for that id, return it
+        instead.
+        """
         op, key, value, cas, ttl_ms, sent_id = _fields(command)
         mark: int = NO_MARK
         if isinstance(sent_id, MarkedId):
@@ -398,10 +410,10 @@ class KeyValue:
         return 0 if record is None else len(record)
 
     def has_answered(self, command: Command) -> bool:
-        """Return whether the idempotency table would answer this command, so that it would not be executed.
+        """Return whether this command would be answered from the idempotency table instead of being executed.
 
-        That happens if the result of an earlier attempt is stored. It also happens if the call's timestamp (*mark*) is
-        so old that such a result may have been forgotten.
+        This is true if the table holds the result of an earlier attempt. It is also true if the call is so old that
+        such a result may have been forgotten, because the command is then refused.
         """
         id = command.id
         if isinstance(id, MarkedId) and self._answered.has_expired(id.id, id.mark):
@@ -420,9 +432,10 @@ class KeyValue:
         return None if self._visible else read_stored_page(query, self._rows, self.clock_ms)
 
     def count_from(self, prefix: str, after: str, view: ReadView | None = None) -> tuple[int, str | None]:
-        """Count the keys with ``prefix`` after the key ``after``. Return the count, and where to continue or None.
+        """Count the keys with ``prefix`` that sort after the key ``after``.
 
-        See ``pages.count_keys``.
+        Returns ``(count, last)``. ``last`` is None if the count is complete. Otherwise the caller must continue
+        counting after that key. See ``pages.count_keys``.
         """
         return count_keys(prefix, after, self._rows, self.clock_ms, view, self._visible)
 
@@ -450,8 +463,9 @@ class KeyValue:
         return self._rows.views
 
     def current_history_bytes(self) -> int:
-        """Estimate how many bytes of the change history are shared with current rows, as their keys still have those
-        values.
+        """Estimate how many bytes of the change history take no extra memory, because they are the keys' current rows.
+
+        The history and the store refer to the same bytes object until the key is written again.
         """
         return self.history.shared_bytes(lambda key, record: self._rows.record(key) is record)
 
@@ -477,8 +491,9 @@ class KeyValue:
 
     @property
     def size_bytes(self) -> int:
-        """The encoded size of all keys and rows: a checkpoint's size without the ids. Memory use is about twice
-        this.
+        """The encoded size of all keys and rows. They take about twice this much memory.
+
+        This is the size of a checkpoint without its idempotency ids.
         """
         return self._rows.size_bytes
 
@@ -493,12 +508,11 @@ class KeyValue:
         return self._rows.history
 
     def next_expiry_ms(self) -> int | None:
-        """Return when a log entry is next needed to remove expired rows or locks, on the state's clock, or None if
-        never.
+        """Return the time at which expired rows or locks next need to be removed, or None if nothing will expire.
 
-        If no write arrives by then, the leader proposes a ``CLOCK`` command. The time is up to 64 ms after the earliest
-        expiry. It is in the past if the last entry did not remove everything that had expired, or if rows of a deleted
-        prefix remain.
+        Only a log entry can remove them, so the leader proposes a ``CLOCK`` command if no write arrives by that time.
+        The time is on the state's clock, and is up to 64 ms after the earliest expiry. It is in the past if there is
+        work left already: expired items that the last entry did not remove, or rows of a deleted prefix.
         """
         if self._rows.deletions:
             return 0
@@ -526,19 +540,20 @@ class KeyValue:
         return digest_hex(rows + groups + others + _hash_clock(self.clock_ms))
 
     def tidy(self) -> bool:
-        """Free some memory of removed rows, and return whether all of it is freed. Called after each turn (a pass of
-        the node's Raft work).
+        """Free some of the memory of removed rows, and return whether all of it is freed now.
+
+        This is called after each iteration of the node's Raft loop.
         """
         return self._rows.deferred_free.drop()
 
     # Snapshots
 
     def prepare(self) -> bool:
-        """Merge some of the writes made during the last snapshot into the main tables, and return whether all are
-        merged.
+        """Prepare for the next snapshot in a small step, and return whether the preparation is complete.
 
-        This prepares for the next snapshot (see ``rows``). Without it, ``freeze`` would merge all those writes at once.
-        That took 0.7 s on a busy node that had applied 400,000 sets during a checkpoint.
+        Each call merges some of the writes that were buffered during the last snapshot into the main tables (see
+        ``rows``). Otherwise ``freeze`` would have to merge them all at once. That took 0.7 s on a busy node that had
+        applied 400,000 sets during a checkpoint.
         """
         self._rows.merge(PREPARE_STEP)
         return self._rows.is_merged
@@ -579,7 +594,10 @@ class KeyValue:
 
     @classmethod
     def load(cls, data: Iterator[bytes]) -> KeyValue:
-        """Rebuild and verify a state from the blocks of ``freeze``, also of older formats. Raises ``BadBlocks``."""
+        """Rebuild a state from the blocks that ``freeze`` produced, and verify it. Raises ``BadBlocks``.
+
+        Blocks in older checkpoint formats are accepted too.
+        """
         machine = cls()
         meta = blocks.decode(next(data, b""))
         if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
@@ -630,7 +648,10 @@ class KeyValue:
             raise BadBlocks(f"A row cannot be read: {error}.") from None
 
     def _restore_deletions(self, block: blocks.DeletionsBlock) -> None:
-        """Restore the pending deletions. They must come before all rows, since they decide which rows are hidden."""
+        """Restore the prefix deletions whose rows had not all been removed when the checkpoint was written.
+
+        This block must come before all rows, because the deletions determine which of those rows are invisible.
+        """
         if self._rows.count:
             raise BadBlocks("The snapshot is out of order: deleted prefixes follow the keys.")
         self._rows.deletions = [Deletion(prefix, index, KeyOrder()) for prefix, index in block.deletions]
@@ -642,8 +663,10 @@ class KeyValue:
             raise BadBlocks(f"A block of idempotency ids cannot be read: {error}.") from None
 
     def _verify(self, end: blocks.End, rehash_offset: int) -> None:
-        """Check the loaded state against its last block. ``rehash_offset`` corrects the digest for rows that were
-        loaded from an older format and got new hashes.
+        """Check the loaded state against the item counts and the hash in the checkpoint's last block, ``end``.
+
+        Rows from an older format get new hashes when they are loaded. ``rehash_offset`` is the resulting difference in
+        the state's hash, and is used to correct the comparison.
         """
         loaded = blocks.End(
             self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + rehash_offset)

@@ -24,8 +24,9 @@ _decode_dates = msgspec.msgpack.Decoder(list[Dates | bytes]).decode
 class StoredPage(msgspec.Struct, frozen=True, gc=False):
     """Like ``Page``, but with each key's row still in its encoded form (see ``rows``).
 
-    The pages of all waiting scans are read at once. Encoded rows are immutable, so each page can be decoded later, just
-    before its reply is encoded. Its values are then still in the CPU cache, and the next page reuses their memory.
+    The node reads the pages of all waiting scans together, and then sends the replies one by one. Decoding a page only
+    just before its reply is built is faster: the values are then still in the CPU cache, and the next page reuses their
+    memory. The delay is safe because encoded rows are immutable.
     """
 
     keys: list[str]
@@ -46,8 +47,9 @@ class StoredPage(msgspec.Struct, frozen=True, gc=False):
         return zip(self.keys, cast("list[Dates]", _decode_dates(self._array())[1::2]), strict=True)
 
     def _array(self) -> bytes:
-        """Join the stored rows into one MessagePack array of alternating hashes and rows, so that one call
-        decodes all.
+        """Join the page's stored rows into one MessagePack array, so that a single call can decode them all.
+
+        The array's elements alternate between a row's hash and the row itself.
         """
         header = _ARRAY + (2 * len(self.records)).to_bytes(4, "big")
         return _HASH.join([header, *self.records])

@@ -13,17 +13,19 @@ BLOCK_BYTES = 128 * 1024
 BLOCK_ITEMS = 500
 """The approximate maximum number of items in one checkpoint block. ``BLOCK_BYTES`` limits the block's size.
 
-With rows of 100 bytes a block has 75 kB, and takes 0.3 ms to process. A request needs two or three iterations of the
-event loop, so while a checkpoint is being written it is delayed by the time of two or three blocks.
+With rows of 100 bytes, a block has 75 kB and takes 0.3 ms to process. While a checkpoint is being written, each
+iteration of the event loop processes one block. A request needs two or three iterations, so it is delayed by two or
+three blocks.
 """
 
 
 class Query(msgspec.Struct, frozen=True, gc=False):
     """A request for one page of a scan: up to ``limit`` keys with this prefix, after the key ``after``.
 
-    With ``keys_only``, all values are returned as "". With a ``delimiter``, keys that contain the delimiter after the
-    prefix are collapsed into *folders*. A folder is the key up to and including the first such delimiter. It is
-    returned with a row whose revision is 0.
+    With ``keys_only``, all values are returned as "".
+
+    With a ``delimiter``, keys are grouped into *folders*. For example, with the prefix ``a/`` and the delimiter ``/``,
+    the keys ``a/b/1`` and ``a/b/2`` are returned as the single item ``a/b/``. The row of a folder has revision 0.
     """
 
     prefix: str
@@ -54,10 +56,11 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The stored results of several numbered idempotency ids of one ``block``, in packed form (see ``id_runs``).
+    """The results of several idempotency ids from one log entry, in a compact form (see ``id_runs``).
 
-    Each of the three byte strings has one item per id. ``places`` holds the id's position in the block,
-    ``fingerprints`` the hash of its command, and ``outcomes`` the position of its result in ``results``.
+    The ids end in a number, like ``uuid-17``, and all lie in the same range of 256 numbers, which ``block`` names.
+    Three byte strings have one item per id: ``places`` holds the id's position in that range, ``fingerprints`` the hash
+    of its command, and ``outcomes`` the index of its result in ``results``.
     """
 
     block: Id
@@ -98,11 +101,13 @@ class GroupIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HorizonBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9, forbid_unknown_fields=True):
-    """A checkpoint block that describes which idempotency ids the table has forgotten.
+    """A checkpoint block that records how far the idempotency table has forgotten old ids.
 
-    The block is saved once an id with a call timestamp (*mark*) has been forgotten. ``floor`` is the greatest mark of
-    any forgotten id (see ``idempotency``). ``inherited_ms`` is set when keys have moved here from other Raft groups. It
-    is the time, on this state's clock, up to which those groups had forgotten ids.
+    An id may have a *mark*, the time at which its call began. ``floor`` is the greatest mark of any forgotten id (see
+    ``idempotency``). The block is saved once the table has forgotten an id with a mark.
+
+    ``inherited_ms`` is set if keys have moved here from other Raft groups. Those groups had forgotten the ids up to
+    this time, which is given on this group's clock.
     """
 
     floor: int = 0
@@ -137,11 +142,13 @@ class Excerpt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HistoryBlock(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5, forbid_unknown_fields=True):
-    """A checkpoint block with the recent changes of some log entries. It exists from checkpoint format 4 on.
+    """A checkpoint block with a part of the change history. It exists from checkpoint format 4 on.
 
-    The counts and the hash in the ``End`` block do not cover these blocks. The saved history begins after the log index
-    ``oldest``. ``ends`` holds the offset at which each entry's changes end. An item of ``records`` is None if it equals
-    the key's row in the same checkpoint, which is the usual case.
+    The saved history begins after the log index ``oldest``. ``ends`` holds the offset at which each log entry's changes
+    end. Usually a change's row is still the key's current row, which the checkpoint stores anyway. Its item in
+    ``records`` is then None.
+
+    The counts and the hash in the ``End`` block do not cover these blocks.
     """
 
     oldest: int

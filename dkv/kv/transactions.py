@@ -116,7 +116,10 @@ def first_failure(compares: Sequence[Compare], get: Callable[[str], Row | None])
 
 
 def failure(place: int, row: Row | None) -> Result:
-    """The result of a transaction without an else branch, whose comparison at ``place`` failed on this row."""
+    """Build the result of a transaction that has no else branch and has failed a comparison.
+
+    ``place`` is the position of that comparison, and ``row`` is the compared key's row, or None if the key is absent.
+    """
     return Result(Code.TXN_FAILED, 0 if row is None else row.revision, row is not None, place)
 
 
@@ -179,10 +182,11 @@ def remembered(result: Result) -> Result:
 
 
 def repeated(result: Result, command: Command, get: Callable[[str], Row | None]) -> Result:
-    """Rebuild the full result of a retried command from its stored result, which lacks the values that were read.
+    """Rebuild the full result of a retried command from the ``result`` stored in the idempotency table.
 
-    A value is read again and returned if its key still has the same revision. Otherwise the value is None, which means
-    that the request took effect, but the value that it read has since been overwritten or deleted.
+    A stored result has the revisions of the keys that were read, but not their values. So each key is read again with
+    ``get``, and its value is filled in if the revision is still the same. Otherwise the value is None. That tells the
+    client that the request took effect, but that the value has since been overwritten or deleted.
     """
     if command.op is Op.GET and result.found:
         row = get(command.key)

@@ -1,8 +1,9 @@
 """In an unsharded cluster, moves the leadership away from a node that has a broken link to a running peer.
 
-It applies the same rule as the planner of a sharded cluster. The balancer, which runs that planner, cannot be used
-here: it needs a placement table, and writing one would shard the cluster. The leader asks its peers for reports only
-while some link is suspected to be broken.
+In a sharded cluster the balancer does this, and this module applies the same rule. The balancer itself cannot be used,
+because it needs a placement table, and writing one would shard the cluster.
+
+The leader asks its peers for reports only while some link is suspected to be broken.
 """
 
 from __future__ import annotations

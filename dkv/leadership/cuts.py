@@ -19,18 +19,22 @@ from typing import Final
 CONFIRM_S: Final = 2.5
 """How long a running peer must leave pings unanswered before the link to it counts as broken.
 
-When a node comes back, its links come up one by one, up to 2.25 s apart. That is the longest time between two TCP SYNs
-of a connecting node (``dkv.net.options``).
+The value must exceed 2.25 s, because the links of a restarted node may come up that far apart. 2.25 s is the longest
+interval between two connection attempts (TCP SYNs) of a node (``dkv.net.options``).
 """
 
 DISCONNECTED_S: Final = 5.0
-"""For how long after a connection was lost the peer still counts as disconnected, even if it has reconnected.
+"""How long a peer counts as disconnected after its connection was lost, even if it has reconnected since.
 
-This covers a link that drops only large packets: it reconnects at once, and times out again within 4 s.
+This is needed to detect a link that drops only large packets. Such a link reconnects at once, and then times out again
+within 4 s.
 """
 
 RUNNING_S: Final = 3.0
-"""For how long a peer counts as running after the last sign that it is. This is two rounds of pings that time out."""
+"""How long a peer is assumed to be running after the last evidence that it was.
+
+The value is the duration of two rounds of pings that time out.
+"""
 
 
 @dataclass(slots=True)

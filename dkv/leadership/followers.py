@@ -47,9 +47,10 @@ class Answer(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Followers:
-    """The followers of the groups that this node leads.
+    """Queries the health of the followers in the Raft groups that this node leads.
 
-    ``is_up`` says whether the link to a node is up. ``unstable`` returns the nodes that are known here to be flapping.
+    The callback ``is_up`` says whether the link to a node is up. The callback ``unstable`` returns the nodes that this
+    node has seen fail and recover repeatedly (*flapping*).
     """
 
     directory: Directory
@@ -61,8 +62,9 @@ class Followers:
     clock: Clock
 
     def live(self, replica: Replica[Any]) -> list[NodeId]:
-        """Return the voters that have recently answered this leader, by descending log length and then
-        descending name.
+        """Return the voters that have recently answered this leader, with the most up-to-date log first.
+
+        Ties are ordered by descending name.
         """
         peers = replica.status().peers
         voters = [node for node in replica.voters if node in peers and self.is_up(node)]

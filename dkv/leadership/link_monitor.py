@@ -28,7 +28,10 @@ POLL_INTERVAL_S: Final = 0.5
 """The time between the starts of two rounds of link checks. It equals the ping interval of the peer links."""
 
 PING_TIMEOUT_S: Final = 1.0
-"""The timeout of one round of pings. It lets an indirect ping make its two round trips between continents."""
+"""The timeout of one round of pings.
+
+A ping through another node needs two round trips. This is long enough for those even between continents.
+"""
 
 SILENT_S: Final = 1.0
 """The time without a reply after which a leader suspects its link to a follower.
@@ -49,7 +52,10 @@ log = logging.getLogger(__name__)
 
 
 class Ping(Request, frozen=True):
-    """Asks for an empty answer. ``unreached_by`` names a node whose connection to the receiver is down."""
+    """A request that only checks whether the receiver can be reached. The answer is empty.
+
+    If ``unreached_by`` is set, it names a node whose connection to the receiver is down.
+    """
 
     unreached_by: NodeId | None = None
     padding: bytes = b""
@@ -172,9 +178,10 @@ class LinkMonitor:
         return {node for answered in successes(ends).values() for node in answered}
 
     def _next_intermediaries(self, unreached: Collection[NodeId]) -> Sequence[NodeId]:
-        """Choose the connected voters that this round asks to ping the unresponsive peers.
+        """Choose the nodes that are asked to ping the unresponsive peers on our behalf in this round.
 
-        The choice rotates from round to round, because some voters may be unable to reach those peers too.
+        They are taken from the connected voters. The choice rotates from round to round, because some voters may be
+        unable to reach those peers too.
         """
         connected = [node for node in self._peers() if node not in unreached]
         if len(connected) <= INDIRECT_PINGS:

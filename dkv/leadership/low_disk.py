@@ -1,6 +1,7 @@
-"""Moves the leadership of the home group (group 1) away from a node whose disk is nearly full.
+"""Moves the leadership of Raft group 1 (the *home* group) away from a node whose disk is nearly full.
 
-Such a leader refuses sets for the whole cluster. The balancer does the same for the other groups.
+As long as such a node leads, it refuses to set keys, which affects the whole cluster. In a sharded cluster, the
+balancer moves the leadership of the other groups for the same reason.
 """
 
 from __future__ import annotations

@@ -41,7 +41,10 @@ from dkv.raft.status import OverdueWrite
 from dkv.runtime.clock import Clock
 
 CHANNEL: Final[GroupId] = LINK_GROUP - 1
-"""The reserved Raft group number of the frames that carry messages about node slowness instead of Raft messages."""
+"""A reserved Raft group number, for frames that carry messages about slow nodes.
+
+Every frame between two nodes has a group number. These messages share the links with Raft, but belong to no real group.
+"""
 
 SAMPLE_INTERVAL_S: Final = (0.05, 0.15)
 """The range of the random interval between two measurements of this node's delays.
@@ -50,14 +53,16 @@ A fixed interval could become synchronized with the period of a CPU quota.
 """
 
 TIMER_SAMPLES: Final = 7
-"""How many samples of the timer's lateness are kept. They cover about 0.7 s, which outlasts a garbage collection or the
-start of a checkpoint.
+"""How many recent measurements of the event loop's timer lag are kept.
+
+They span about 0.7 s, which is longer than a garbage collection or the start of a checkpoint takes.
 """
 
 CALM_FACTOR: Final = 5
-"""The factor by which a node measures its delays less often while it leads no group and shows no sign of slowness.
+"""The factor by which a node lengthens the interval between its delay measurements when they matter little.
 
-Waking up accounts for most of an idle node's CPU use.
+That is the case while it leads no Raft group and shows no sign of being slow. The longer interval saves CPU, because
+waking up accounts for most of an idle node's CPU use.
 """
 
 _decode: Final[Callable[[bytes], Notice]] = msgspec.msgpack.Decoder(Notice).decode
@@ -68,11 +73,15 @@ log = logging.getLogger(__name__)
 class SlowLeader:
     """Runs one node's ``SlownessDetector``, and transfers the node's leaderships while it is slow.
 
-    The Raft host passes this object, as a ``Channel``, the *notices* (messages about slowness) that peers send.
-    ``knows_notices(node)`` returns whether that node's dkv version supports notices. ``home`` is the replica of Raft
-    group 1, whose voters are the cluster's members. The results of ``may_lead`` and ``had_cut_link`` are included in
-    this node's reports. ``is_loaded`` returns whether large requests are waiting on this node. If ``may_transfer`` is
-    false, slowness is only reported. ``resign_s`` is how long a leader that resigns keeps its outbound links closed.
+    Nodes exchange messages about slowness, called *notices*. This object is the ``Channel`` to which the Raft host
+    delivers them. The constructor's arguments:
+
+    - ``knows_notices(node)`` returns whether that node's dkv version supports notices.
+    - ``home`` is the replica of Raft group 1, whose voters are the cluster's members.
+    - ``may_lead`` and ``had_cut_link`` return facts that this node reports to its peers.
+    - ``is_loaded`` returns whether large requests are waiting on this node.
+    - If ``may_transfer`` is false, slowness is only reported.
+    - ``resign_s`` is how long a leader keeps its outbound links closed when it resigns.
     """
 
     def __init__(
@@ -105,8 +114,9 @@ class SlowLeader:
         self._resignation_rule = stuck_leader.ResignationRule()
         self._comparison = stuck_leader.LinkComparison(clock.now())
         self._to_notify: set[NodeId] = set()
-        """The peers that still have to be notified that this node resigned as leader, once the link to them is up
-        again.
+        """The peers that have not been told yet that this node resigned as leader.
+
+        Resigning closes the links, so each peer is told when the link to it is up again.
         """
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
@@ -123,7 +133,9 @@ class SlowLeader:
         return self._samples().worse()
 
     def is_avoided(self) -> bool:
-        """Whether the balancer must not give this node a leadership."""
+        """Whether the balancer must not make this node the leader of a Raft group, because it is or recently
+        was slow.
+        """
         return self._may_transfer and self._detector.is_avoided(self._clock.now())
 
     def announce_choice(self, node: NodeId) -> None:

@@ -1,13 +1,13 @@
 """Decides whether a node is much slower than its peers, and to which of them it transfers its leaderships.
 
-Every node measures three causes of slow commits that do not depend on its role: disk flushes, network round trips, and
-waiting for a CPU. From these it estimates how long a commit would take if it were the leader. It makes the same
-estimate for each peer that reports its measurements. Request latencies are left out on purpose: a leader does more work
-than its followers, so by latency it would always look slower under load.
+Every node measures three delays that affect leaders and followers alike: disk flushes, network round trips, and waiting
+for a CPU. From these it estimates how long a commit would take if it were the leader. It makes the same estimate for
+each peer that reports its measurements. Request latencies are not used, because a leader does more work than its
+followers and would always look slower under load.
 
-A node compares its own typical delays (``Samples.typical``) with its peers' pessimistic delays (``Samples.worse``). So
-a change that affects all nodes at once makes none of them count as slow, and two nodes cannot each conclude that the
-other is faster.
+The comparison is deliberately biased. A node uses typical values for its own delays (``Samples.typical``), but
+pessimistic values for its peers' (``Samples.worse``). So a change that affects all nodes at once makes none of them
+count as slow, and two nodes cannot each conclude that the other is faster.
 
 This module does no I/O, and safety does not depend on it: a wrong decision only costs a leadership transfer.
 """
@@ -38,14 +38,15 @@ A node is *slower* if its estimated commit time as leader exceeds ``SLOWER_FACTO
 CONFIRM_S: Final = 0.5
 """How long a node must be measured as slower than its peers before it is declared slow.
 
-The time accumulates over separate periods. Each second in which the node is not slower subtracts two seconds.
+The time need not be continuous. A running total grows while the node is slower, and shrinks twice as fast while it is
+not.
 """
 
 LOADED_SHARE: Final = 0.1
-"""The fraction of the time that counts towards declaring a node slow (``CONFIRM_S``) while large requests wait.
+"""The weight of the time in which a node seems slow while large requests are waiting on it.
 
-The node's disk flushes are then slow because of its own load, and a leadership transfer would only move that load to
-another node.
+Such time counts only at this fraction towards ``CONFIRM_S``, after which the node is declared slow. The node's own load
+then explains its slow disk flushes, and a leadership transfer would only move that load to another node.
 """
 
 OWN_QUEUE_S: Final = 1.0
@@ -56,9 +57,10 @@ congest its links in the same way.
 """
 
 STEP_S_MAX: Final = 0.25
-"""The maximum time that one comparison with the peers adds towards declaring a node slow (``CONFIRM_S``).
+"""The maximum time that a single measurement can add to the period for which a node has seemed slow.
 
-Without this limit, a single comparison after a pause of the process could declare the node slow.
+A node is declared slow when that period reaches ``CONFIRM_S``. Each measurement adds the time since the previous one.
+Without this limit, one measurement after a pause of the process could be enough.
 """
 
 REPORT_KEPT_S: Final = 2.0
@@ -70,43 +72,53 @@ It covers the interval between two requests for a report (``ASK_AGAIN_S``), plus
 ASK_IN_DOUBT_S = 0.15
 ASK_AGAIN_S = 1.0
 ASK_SELDOM_S = 10.0
-"""The minimum interval at which a follower with no sign of being slow asks its peers to report their delays.
+"""The minimum interval between a healthy follower's requests that its peers report their delays.
 
-A node asks only if its estimated commit time exceeds ``SLOWER_BY_S``. ``ASK_IN_DOUBT_S`` is the interval while the node
-seems slower than the peers' last reports, but has not been declared slow yet. Otherwise ``ASK_AGAIN_S`` is the interval
-for a leader and for a slow node. So delays that all nodes share, as on a loaded machine, cause few messages.
+A node sends such requests only if its estimated commit time exceeds ``SLOWER_BY_S``. The interval then depends on its
+state:
+
+- ``ASK_IN_DOUBT_S`` if it seems slower than its peers, but has not been declared slow yet.
+- Otherwise ``ASK_AGAIN_S`` if it is a leader or has been declared slow.
+- Otherwise this value.
+
+So delays that all nodes share, as on a loaded machine, cause few messages.
 """
 
 TRIP_DECAY: Final = 0.9
-"""The factor by which a node's remembered longest round-trip time decays at each sample.
+"""The decay factor, per sample, of the longest round-trip time that a node remembers.
 
-New round-trip times are compared with that decaying maximum, so that ordinary noise is not mistaken for a sudden
-increase.
+A new round-trip time counts as a sudden increase only in comparison with this decaying maximum. So ordinary noise does
+not count as one.
 """
 
 NEIGHBOURS: Final = 4
-"""How many voters a node compares itself with, besides those of the groups that it leads."""
+"""How many voters a node always compares its delays with.
+
+A leader also compares itself with the voters of the Raft groups that it leads.
+"""
 
 TRANSFER_INTERVAL_S: Final = 10.0
 """The minimum time between a node's attempts to transfer the leadership of one group. Each attempt delays writes."""
 
 FOLLOWED_S: Final = 3.0
-"""The period after taking over from a slow leader in which the new leader's slowness is blamed on the load.
+"""The period after a leadership transfer in which the new leader's slowness is attributed to the work of leading.
 
-If the new leader becomes slow for the same cause within this period, the cause is the load of leading, and another
-transfer would not help. Detecting slowness takes about a second.
+Suppose that a slow leader hands over, and its successor becomes slow for the same cause within this period. Then the
+load is at fault and not the node, so another transfer would not help. Detecting slowness takes about a second.
 """
 
 TOLERATED_S: Final = 600.0
-"""How long a slow node keeps its leaderships if the last transfer did not help, or if an operator made it the leader
-while it was already slower.
+"""How long a node remains the leader although it is slow, when a transfer is pointless or unwanted.
+
+There are two such cases. The last transfer did not help, or an operator made this node the leader when it was already
+slower than its peers.
 """
 
 RELAPSE_S: Final = 600.0
-"""The period in which becoming slow again doubles the time for which the balancer avoids a node.
+"""The period within which a node that becomes slow again is kept from leading for twice as long as before.
 
-After a node has given up a leadership, the balancer gives it no new leadership for a while (``FlapDamper``). That
-waiting time doubles if the node becomes slow again within ``RELAPSE_S`` after the wait has ended.
+After a node has given up a leadership, the balancer gives it no new leadership for a waiting time (``FlapDamper``).
+This period starts when that waiting time ends.
 """
 
 
@@ -127,7 +139,10 @@ class Delays(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Samples(NamedTuple):
-    """A node's latest measurements, the oldest first. ``lags_s`` is how late its timers were, for whatever reason."""
+    """A node's latest measurements of its disk, CPU and network delays, oldest first.
+
+    ``lags_s`` holds how late the node's timers fired, regardless of the cause.
+    """
 
     flushes_s: Sequence[float]
     cpu_waits_s: Sequence[float]
@@ -135,18 +150,21 @@ class Samples(NamedTuple):
     round_trips_s: Mapping[NodeId, Sequence[float]]
 
     def typical(self, pick: Callable[[Sequence[float]], float] = min) -> Delays:
-        """Return the typical delays, which the node uses for itself when it compares itself with its peers.
+        """Return this node's typical delays, which it compares with the delays that its peers report.
 
-        Flush times and CPU waits are medians. ``pick`` selects one value from each link's recent round-trip times.
-        Twice the worst timer lag is subtracted from that value, because both a ping and its answer may have waited for
-        this node's own event loop.
+        For disk flushes and CPU waits, the median is used. For each link, ``pick`` selects one of the recent round-trip
+        times. That time is then reduced by twice the worst lag of this node's event loop, because both the ping and its
+        answer may have waited in that loop.
         """
         queued_s = 2 * max(self.lags_s, default=0.0)
         trips_s = {node: max(0.0, pick(times_s) - queued_s) for node, times_s in self.round_trips_s.items()}
         return Delays(median(self.flushes_s or [0.0]), median(self.cpu_waits_s or [0.0]), trips_s)
 
     def bound_s(self) -> float:
-        """Return a cheap upper bound of the commit time that ``commit_s`` would estimate from these samples alone."""
+        """Return an upper bound of this node's estimated commit time, computed without any reports from peers.
+
+        It is cheaper to compute than the estimate itself (``commit_s``).
+        """
         return max(self.cpu_waits_s, default=0.0) + max(chain([0.0], self.flushes_s, *self.round_trips_s.values()))
 
     def worse(self) -> Delays:
@@ -171,8 +189,9 @@ def cpu_wait_s(lag_s: float, ran_s: float, elapsed_s: float) -> float:
 
 
 def majority_trip_s(node: NodeId, voters: Collection[NodeId], trips_s: Mapping[NodeId, float]) -> float:
-    """Return how long ``node`` waits for enough other voters to make a majority. A voter that is missing from
-    ``trips_s`` counts as never answering.
+    """Return the round-trip time within which ``node`` hears from enough other voters to form a majority.
+
+    A voter that is missing from ``trips_s`` counts as never answering.
     """
     times_s = sorted(trips_s.get(voter, NEVER) for voter in voters if voter != node)
     return times_s[len(voters) // 2 - 1] if len(voters) > 1 else 0.0
@@ -193,7 +212,10 @@ def commit_s(node: NodeId, voters: Collection[NodeId], delays: Mapping[NodeId, D
 
 
 class Slowness(NamedTuple):
-    """Why this node is slower than ``peer``: the main ``cause``, with this node's and the peer's time for it."""
+    """The reason why this node is slower than the node ``peer``.
+
+    ``cause`` is the kind of delay that differs most. ``own_s`` and ``peer_s`` are the two nodes' values of that delay.
+    """
 
     cause: Cause
     own_s: float
@@ -239,11 +261,11 @@ def compare(
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The message in which a node reports its delays (``Samples.worse``) to a peer.
 
-    If ``asks`` is set, the receiver answers with its own report. If ``measures`` is set too, the receiver also measures
-    its round-trip times. Older versions, which do not know the field ``measures``, always measure.
+    If ``asks`` is set, the receiver answers with its own report. If ``measures`` is set too, the receiver also pings
+    its peers to measure round-trip times. Older dkv versions do not know ``measures``, and always do that.
 
     ``bytes_per_s`` is the recent throughput of the sender's busiest link (``stuck_leader.LinkComparison``).
-    ``had_cut_link`` says that one of the sender's links was down recently, and may be flapping.
+    ``had_cut_link`` is true if one of the sender's links was down recently, and so may fail again.
     """
 
     delays: Delays
@@ -261,7 +283,9 @@ class SlowTransfer(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Chosen(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Tells the receiver that it is given a leadership because an operator has named it."""
+    """Tells the receiver that an operator has chosen it as the leader, so that it stays the leader even if it
+    is slow.
+    """
 
 
 class Resigned(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -281,7 +305,11 @@ class Inquiry(NamedTuple):
 
 
 def neighbours(me: NodeId, voters: Collection[NodeId]) -> list[NodeId]:
-    """Return the ``NEIGHBOURS`` voters that follow ``me`` in a ring, so that all voters are asked equally often."""
+    """Return the ``NEIGHBOURS`` voters with which the node ``me`` compares its delays.
+
+    They are the voters that follow ``me`` in sorted order, wrapping around at the end. So every voter is asked for its
+    delays by equally many nodes.
+    """
     return sorted((node for node in voters if node != me), key=lambda node: (node < me, node))[:NEIGHBOURS]
 
 
@@ -308,7 +336,7 @@ class SlownessDetector:
         self._has_new_reports = False
         self._longest_trip_s = 0.0
         self.is_calm = True
-        """Whether nothing suggests that this node is slow, so that a follower may take its samples less often."""
+        """Whether there is no sign that this node is slow. If so, a follower may measure its delays less often."""
         self._delays: dict[NodeId, Delays] = {}
         self._reports: dict[NodeId, tuple[float, Report]] = {}
         self._inherited: tuple[Cause, float] | None = None
@@ -326,7 +354,10 @@ class SlownessDetector:
             self._tolerated = self._latest, now + TOLERATED_S
 
     def note_own_queue(self, now: float) -> None:
-        """Note that this node sends so much that its pings may wait behind its own data."""
+        """Record that this node's own traffic may be delaying its pings.
+
+        Its round-trip times are then ignored for ``OWN_QUEUE_S``.
+        """
         self._own_queue_until = now + OWN_QUEUE_S
 
     def inquiry(self, samples: Samples, voters: Collection[NodeId], now: float, *, leads: bool) -> Inquiry | None:
@@ -397,8 +428,10 @@ class SlownessDetector:
         return cause is not Cause.DISK and inherited is not None and inherited[0] is cause and now < inherited[1]
 
     def is_tolerated(self, now: float) -> bool:
-        """Whether this node keeps its leaderships although it is slow. That ends after ``TOLERATED_S``, or sooner if
-        the cause changes or the delay grows by ``SLOWER_FACTOR``.
+        """Return whether this node is slow, but is allowed to keep its leaderships for now.
+
+        This exemption ends after ``TOLERATED_S``. It ends sooner if the cause of the slowness changes, or if the delay
+        grows by the factor ``SLOWER_FACTOR``.
         """
         if self.slowness is None or self._tolerated is None:
             return False
@@ -428,7 +461,11 @@ class SlownessDetector:
         return faster[successor]
 
     def best_peer_bytes_per_s(self, voters: Collection[NodeId], trip_s_max: float) -> float:
-        """Return the highest recent throughput of the peers that can lead, and reach a majority in ``trip_s_max``."""
+        """Return the highest recent link throughput that any suitable peer has reported, or 0.
+
+        A peer is suitable if it may become the leader, and its round trip to a majority of ``voters`` is shorter than
+        ``trip_s_max``.
+        """
         throughputs = [
             report.bytes_per_s
             for node, (_, report) in self._reports.items()
@@ -437,9 +474,14 @@ class SlownessDetector:
         return max(throughputs, default=0.0)
 
     def avoid(self, now: float) -> None:
-        """Note that this node gives a leadership up, so that the balancer does not give it back for a while."""
+        """Record that this node is giving up a leadership, so that the balancer does not make it a leader
+        again soon.
+        """
         self._damper.note_event(self._me, now)
 
     def is_avoided(self, now: float) -> bool:
-        """Whether the balancer must not give this node a leadership."""
+        """Return whether the balancer must not make this node a leader.
+
+        That is the case while the node is slow, and for a while after it has given up a leadership.
+        """
         return self.slowness is not None or bool(self._damper.held(now))

@@ -5,10 +5,11 @@ compare itself with its peers (``slowness``) nor transfer its leadership. Its fo
 because bytes keep arriving. So the leader drops its send queues, and sends nothing until the others have had time to
 elect a new leader.
 
-A leader usually cannot know whether its peers' links are better, so it resigns only once writes time out. If the other
-nodes do no better, each of them resigns once, and after that the current leader stays. In a sharded cluster, the
-traffic of other groups' leaders can prove that their links are faster. A leader then resigns even if its writes are
-only slow (``LinkComparison``).
+A leader usually cannot know whether its peers' links are better, so it waits until writes time out before it resigns.
+If all links are equally bad, each node resigns at most once, and then the leadership stops moving.
+
+In a sharded cluster, the leaders of other groups send traffic too, and their throughput can prove that their links are
+faster. A leader then resigns even if its writes are only slow (``LinkComparison``).
 
 This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
 """
@@ -25,28 +26,29 @@ from dkv.raft.status import OverdueWrite, PeerProgress
 from dkv.runtime.clock import NEVER
 
 OVERDUE_S: Final = 0.5
-"""The time after its proposal at which an uncommitted write counts as *overdue*.
+"""A write counts as *overdue* if it is still uncommitted this long after it was proposed.
 
-A link counts as congested (*full*) if a ping on it takes this long.
+The same threshold applies to links: a link counts as congested (*full*) if a ping on it takes this long.
 """
 
 STUCK_S: Final = 3.0
-"""The minimum age of an uncommitted write that can make a leader count as stuck and resign.
+"""How long a write must have been waiting to commit before it can cause the leader to resign.
 
-So a client with a short timeout cannot cause an election.
+This minimum prevents a client with a short timeout from causing an election.
 """
 
 RETRY_GAP_S: Final = 1.0
-"""The minimum gap between similar writes without a shared idempotency id for them to count as retries of one write.
+"""The minimum time between two similar writes for the second to count as a retry of the first.
 
-Writes that follow each other faster are assumed to come from different clients.
+This applies to writes with the same key and size that do not share an idempotency id. If they are closer together, they
+are assumed to come from different clients.
 """
 
 CONFIRM_S: Final = 0.5
-"""How long a leader must be continuously stuck before it resigns.
+"""How long a leader's writes must keep timing out (the leader is *stuck*) before it resigns.
 
-Writes that timed out only because they waited behind a large import commit sooner than this after the import, so they
-cause no resignation.
+This delay prevents a resignation at the end of a large import. Writes that were queued behind the import may have timed
+out, but they commit within this time after it.
 """
 
 CONTACT_S: Final = 2.0
@@ -56,53 +58,63 @@ The value is greater than Raft's ``check_quorum_s``.
 """
 
 REELECTION_S: Final = 10.0
-"""If a node that resigned is the leader again and stuck again within this time, its resignation has not helped.
+"""The period after a leader has resigned in which it checks whether resigning has helped.
 
-The time is long enough for several elections.
+It has not helped if, within this period, the same node leads again and again cannot commit its writes in time. The
+period is long enough for several elections.
 """
 
 OVERLOAD_S: Final = 60.0
-"""For how long all links are assumed to be still overloaded after a leader was last known to be stuck.
+"""How long all links are assumed to stay overloaded after a leader last failed to commit its writes in time.
 
-During this time, a node that has already resigned once does not resign again.
+During this time, a node that has already resigned as leader does not resign again.
 """
 
 RECOVERED_S: Final = 5.0
-"""How long a node must lead without an overdue write to consider an overload ended, even before ``OVERLOAD_S``."""
+"""How long a leader must commit all writes promptly before it concludes that the links are no longer overloaded.
+
+This ends the assumed overload early. Otherwise it ends after ``OVERLOAD_S``.
+"""
 
 THROUGHPUT_INTERVAL_S: Final = 2.0
 """The period over which a link's throughput is measured. It spans four acknowledgements from the receiver."""
 
 FASTER_FACTOR: Final = 2.5
-"""A peer's link counts as faster than this node's if its throughput is more than this many times as high.
+"""A peer's link counts as faster than this node's if its throughput exceeds this node's by more than this factor.
 
-A factor of two would prove nothing, because the links to two followers may share one uplink.
+A factor of 2 would not be enough. This node's links to two followers may share one uplink, so that each gets only half
+of its bandwidth.
 """
 
 FULL_GAP_S: Final = 1.5
-"""For how long a link still counts as congested after the last overdue write was seen.
+"""How long a link still counts as congested after the last *overdue* write (one that is slow to commit) was seen.
 
-This bridges the short gap without overdue writes that occurs when all writes in flight commit together.
+Even on a congested link, no write is overdue for a moment after all writes in flight have committed together. This time
+covers that moment.
 """
 
 FASTER_FOR_S: Final = 4.5
-"""How long a peer's link must be continuously faster than this node's before this node resigns as leader.
+"""How long a peer's link must stay faster than this leader's congested link before the leader resigns.
 
-After this time, both throughput measurements are known to have begun after this node's link became congested.
+Throughput is measured over intervals. After this time, the latest intervals of both nodes are certain to have begun
+after the congestion did, so that the comparison is fair.
 """
 
 
 def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
-    """If the leader is *stuck* (its writes time out before they commit), return when the oldest write was proposed.
+    """Check whether the leader is *stuck*, which means that its writes time out before they commit.
 
-    Otherwise return None. ``writes`` holds the overdue writes of all groups that the node leads, since those groups
-    share its links. A write is *abandoned* if its client no longer waits for it. In the following cases the leader does
-    not count as stuck, because the delay ends by itself, and an election would fail the write that causes it:
+    Returns the time at which the oldest such write was proposed, or None if the leader is not stuck. ``writes`` holds
+    the overdue writes of all groups that the node leads, since those groups share its links. A write is *abandoned* if
+    its client no longer waits for it.
+
+    In three cases the delay is caused by a single write. The leader then does not count as stuck, because the delay
+    will end by itself, and an election would only make that write fail:
 
     - A client still waits for the oldest entry, as during an import. The writes behind that entry may time out
       meanwhile.
     - The only abandoned writes are one write and its retries. That write is too large for its timeout.
-    - One single write makes up more than two thirds of the abandoned bytes.
+    - One write makes up more than two thirds of the abandoned bytes.
     """
     writes = [write for write in writes if now - write.proposed_at >= STUCK_S]
     if not writes:
@@ -142,10 +154,11 @@ def can_be_replaced(voters: Collection[NodeId], followers: Mapping[NodeId, PeerP
 def peer_trip_s_max(round_trip_s: float) -> float:
     """Return the maximum round-trip time that a peer may have for its throughput to be compared with this node's.
 
-    Geographic distance delays pings and writes in the same way as a congested link. But distance delays the peers too,
-    and a peer with a higher throughput is then merely busier, not better connected. So the peer's round-trip time must
-    be less than half of this node's. This node's is taken to be at least ``OVERDUE_S``, the round-trip time of a
-    congested link.
+    This node's slow pings may be due to geographic distance instead of congestion. In that case its peers have slow
+    pings too, and a peer with a higher throughput is only busier, not better connected. So a peer counts only if its
+    round-trip time is less than half of this node's, ``round_trip_s``.
+
+    ``round_trip_s`` is first raised to at least ``OVERDUE_S``, the round-trip time of a congested link.
     """
     return max(round_trip_s, OVERDUE_S) / 2
 
@@ -178,12 +191,12 @@ class LinkComparison:
     def slower_since(
         self, writes: Sequence[OverdueWrite], round_trip_s: float, peer_bytes_per_s: float, now: float
     ) -> float | None:
-        """Return the time since which a peer's link has been faster than this node's congested one, or None.
+        """Check whether a peer's link has been faster than this node's congested link for at least ``FASTER_FOR_S``.
 
-        The result is None until the peer has been faster for ``FASTER_FOR_S``. Call this for each sample.
+        If so, return the time at which that began. Otherwise return None. Call this after each measurement.
 
-        ``round_trip_s`` is the round-trip time to a majority of the voters, using each link's slowest recent ping. A
-        high value starts a comparison, but a low value does not end one. The reason is that even on a congested link a
+        ``round_trip_s`` is the round-trip time to a majority of the voters, using each link's slowest recent ping. It
+        must be high for the comparison to start, but may fall afterwards without ending it. Even on a congested link, a
         ping is fast if it happens to be sent just before the next batch of entries.
         """
         is_comparing = self._slower_from < NEVER
@@ -208,9 +221,9 @@ class ResignationRule:
         self._has_resigned = False
         self._healthy_from = NEVER
         self._overloaded_until = -NEVER
-        """The assumed end of the current overload of the cluster's links.
+        """The time until which the links between the nodes are assumed to be overloaded.
 
-        A node that has already resigned does not resign again because of a write that was proposed before this time.
+        If this node has already resigned as leader once, slow writes from before this time do not make it resign again.
         """
 
     def note_peer_resigned(self, now: float) -> None:

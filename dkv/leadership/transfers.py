@@ -1,6 +1,7 @@
-"""Leadership transfers before which the leader checks the health of its followers.
+"""Transfers leaderships, after checking the health of the followers that could take over.
 
-For each reason to transfer, this module defines the eligible successors, the preferred one, and the timeout.
+There are several reasons for a transfer, such as a stop or a full disk. For each reason, this module defines which
+followers are eligible, which one is preferred, and the timeout.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ log = logging.getLogger(__name__)
 
 
 class Transfers:
-    """Transfers this node's leaderships. ``home`` is its replica of the home group. The methods raise ``DkvError``."""
+    """Transfers the leaderships of this node's Raft groups to other nodes. The methods raise ``DkvError``.
+
+    ``home`` is this node's replica of Raft group 1, the *home* group.
+    """
 
     def __init__(self, host: Host, home: Replica[Any], followers: Followers, clock: Clock) -> None:
         self._host = host
@@ -41,9 +45,10 @@ class Transfers:
         self._clock = clock
 
     async def for_operator(self, target: NodeId | None, deadline: float) -> None:
-        """Transfer the leadership of the home group (group 1) at an operator's request, after the writes in flight.
+        """Transfer the leadership of Raft group 1 (the *home* group) at an operator's request.
 
-        The new leader is ``target``, or the best follower if ``target`` is None.
+        Writes that are in progress finish first. The new leader is ``target``, or the best follower if ``target`` is
+        None.
         """
         if target is None:
             answers = await self._followers.ask(self._followers.live(self._home))
@@ -51,7 +56,7 @@ class Transfers:
         await self._host.transfer(self._home.group, target, deadline, drains=True)
 
     async def before_stop(self) -> None:
-        """Before this node stops, transfer all its leaderships, that of the home group (group 1) last.
+        """Transfer all of this node's leaderships before it stops. Raft group 1 (the *home* group) is transferred last.
 
         A failed transfer raises no error, because the group then holds an ordinary election after the stop.
         """
@@ -96,7 +101,11 @@ class Transfers:
         return successor
 
     async def before_replica_moves(self, replica: Replica[Any], wanted: Sequence[NodeId], deadline: float) -> None:
-        """Transfer a group's leadership to one of the ``wanted`` voters that has caught up, preferably the newest."""
+        """Transfer a Raft group's leadership away from this node, before this node's replica is moved elsewhere.
+
+        ``wanted`` lists the voters that the group should have after the move. The new leader is one of them that has
+        caught up, preferably the newest.
+        """
         caught_up = replica.status().caught_up
         nodes = [node for node in reversed(wanted) if node in caught_up]
         answers = await self._followers.ask(nodes)

@@ -93,12 +93,17 @@ class Leadership:
             sharding.tasks.spawn(avoid_cut_links(sharding, links))
 
     def may_lead(self) -> bool:
-        """Whether this node has disk space, and is neither stopping nor leaving. Its peers learn that from reports."""
+        """Return whether this node is fit to lead: it has free disk space, and is neither stopping nor leaving.
+
+        The node includes the result in its reports to its peers.
+        """
         has_disk_space = self._sharding.host.space.room() is Room.ALL
         return has_disk_space and not self._is_stopping and not self._membership.is_leaving
 
     async def stop(self) -> None:
-        """Transfer all of this node's leaderships, and tell the peers from now on that it may not lead."""
+        """Transfer all of this node's leaderships. From now on, the node reports to its peers that it is
+        unfit to lead.
+        """
         self._is_stopping = True
         await self.transfers.before_stop()
 

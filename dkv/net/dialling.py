@@ -12,15 +12,20 @@ import aiohappyeyeballs
 from dkv.protocol.addresses import is_name
 
 NEXT_ADDRESS_S: Final = 0.25
-"""The delay after which the next address is dialled in parallel with the first (RFC 8305). The event loop by itself
-would try the addresses one after another, so one dead address could use up the timeout of every dial.
+"""How long to wait for a connection to one address of a host before also trying the next one (RFC 8305).
+
+By default, the event loop tries the addresses one after another. One address that never answers could then use up the
+whole timeout of every connection attempt.
 """
 
 
 async def dial(
     new_protocol: Callable[[], asyncio.Protocol], host: str, port: int, source: tuple[str, int] | None
 ) -> None:
-    """Connect to ``host``, resolving a name anew at each call. The caller limits the time. Raises ``OSError``."""
+    """Connect to ``host``. A host name is resolved again on each call. Raises ``OSError``.
+
+    There is no timeout, so the caller must apply one.
+    """
     loop = asyncio.get_running_loop()
     # Parallel dials are needed only for a host name. A source address means loopback, where all addresses answer at
     # once.

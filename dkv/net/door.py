@@ -5,10 +5,10 @@ handshake may take, and the number of authenticated peers. When too many connect
 is closed, because a real handshake takes milliseconds. If a peer connects a second time, the new connection replaces
 the old one, which belongs to a dead process or was abandoned.
 
-Invariant: while this node's outbound link to a peer is up, only the process at the other end of that link may send
-under the peer's identity. Any other process with that identity is refused. Such a process may be a *duplicate*, which
-runs on a copy of the peer's disk. It may also be the real peer, restarted after its host crashed. In that case the old
-outbound link soon times out, and the new process is then accepted.
+Invariant: while this node has an outbound link to a peer, it accepts inbound links with that peer's identity only from
+the same process. So a *duplicate*, which is a second process that runs on a copy of the peer's disk, is refused. The
+real peer is refused too if it has restarted after its host crashed. But in that case the old outbound link soon times
+out, and the new process is then accepted.
 """
 
 from __future__ import annotations
@@ -43,7 +43,9 @@ log = logging.getLogger(__name__)
 
 
 class _Refusals(NamedTuple):
-    """A series of refused connections under one identity. ``host`` is where the last one came from."""
+    """A series of refused connections that all claimed the same node identity. ``host`` is the source of the
+    last one.
+    """
 
     host: str
     first_at: float
@@ -101,10 +103,10 @@ class Listener:
         self._outbound = outbound
         self._refusals: dict[str, _Refusals] = {}
         self._duplicate_after_s = 2 * options.silent_pings_max * options.ping_interval_s
-        """For how long a second process with a peer's identity must keep being refused to be reported as a duplicate.
+        """How long a second process with a peer's identity must keep connecting before it is reported as a duplicate.
 
-        This is twice the time after which the link to a crashed host is closed, so that a restarted peer is not
-        reported.
+        A peer that restarts after its host crashed also looks like a second process, until the old link to it times
+        out. The value is twice that timeout, so that such a peer is not reported.
         """
         self._on_frame = on_frame
         self._on_inbound_up = on_inbound_up
@@ -135,11 +137,10 @@ class Listener:
             link.abort(why)
 
     def disconnect_other_process(self, node: str) -> None:
-        """Close the inbound link from ``node`` if it comes from another process than the one that the outbound link
-        reaches.
+        """Close the inbound link from ``node`` if the inbound and the outbound link lead to different processes.
 
-        Call this when the outbound link has come up, because a second process with the same identity may have connected
-        before that.
+        Call this when the outbound link has come up. Until then, a second process with the same identity may have
+        connected without being detected.
         """
         inbound = self.inbound.get(node)
         outbound = self._outbound(node)
@@ -147,8 +148,9 @@ class Listener:
             self.disconnect(node, _OTHER_PROCESS)
 
     def duplicates(self) -> list[tuple[str, str]]:
-        """Return the identity and IP address of each process that keeps being refused for using a running peer's
-        identity.
+        """Return the (identity, IP address) of each process that appears to be a duplicate of a running peer.
+
+        Such a process keeps connecting with that peer's identity, and is refused each time.
         """
         refusals = sorted(self._recent_refusals().items())
         return [(node, each.host) for node, each in refusals if each.last_at - each.first_at >= self._duplicate_after_s]

@@ -1,18 +1,20 @@
-"""The handshake in which both ends of a link prove that they belong to the same cluster, before any frame. Sans-IO.
+"""The handshake with which both ends of a link prove that they belong to the same cluster. It does no I/O.
 
-    dialler                                      acceptor
-      HELLO   nonce, cluster, identity      →
-              ←    ANSWER  nonce, identity, MAC("acceptor", HELLO, ANSWER)
-      PROOF   MAC("dialler", HELLO, ANSWER) →
-              ←    WELCOME, or REFUSED with a reason
+The handshake runs before any frame is sent. The *dialler* opens the connection, and the *acceptor* accepts it. There
+are four messages:
 
-The MAC is HMAC-SHA256, keyed by the cluster's secret. The role inside it defeats reflection, and the nonces defeat
-replay. Without a secret the key is public, and the MAC only tells clusters apart. The handshake proves which node
-opened the link, but does not protect what is sent later: against a man in the middle, TLS goes underneath. A secret
-should be random, because any client that connects gets a MAC to test guesses against.
+- Dialler: HELLO, with a nonce, the cluster and its identity.
+- Acceptor: ANSWER, with a nonce, its identity and MAC("acceptor", HELLO, ANSWER).
+- Dialler: PROOF, with MAC("dialler", HELLO, ANSWER).
+- Acceptor: WELCOME, or REFUSED with a reason.
 
-A nonce may begin with a *process id*, which tells two processes with one identity apart. Older versions take it for
-random bytes.
+The MAC is HMAC-SHA256, keyed by the cluster's secret. Including the role prevents reflection attacks, and the nonces
+prevent replays. Without a secret the key is public, and the MAC only tells clusters apart. A secret should be random,
+because any client that connects gets a MAC to test guesses against. The handshake proves which node opened the link,
+but does not protect later traffic. To guard against a man in the middle, run the link over TLS.
+
+A nonce may begin with a *process id*, which distinguishes two processes that have the same identity. Older dkv versions
+treat the id as part of the random bytes.
 
 Each side waits for the other's message, so at most one small message is buffered. A client that does not speak this
 protocol gets no answer.
@@ -39,11 +41,15 @@ MESSAGE_BYTES_MAX = 512
 """The size limit of a message, far above the longest one: prefix, nonce, MAC and two names of at most 128 bytes."""
 
 NAME_BYTES_MAX = 128
-"""The length limit of a cluster id or an identity (``name.incarnation``: at most 73)."""
+"""The length limit of a cluster id or a node identity.
+
+An identity has the form ``name.incarnation``, and is at most 73 bytes long.
+"""
 
 _PREFIX = struct.Struct(">4sBBH")
-"""A message's header: magic, version, kind, and the payload's length. It never changes, so that any two versions can at
-least refuse each other.
+"""The header of a handshake message: magic bytes, version, kind, and the payload's length.
+
+This layout must never change, so that even incompatible dkv versions can read each other's refusals.
 """
 
 _PROCESS_ID_MARK = b"proc"
@@ -98,7 +104,8 @@ _TEXTS = {
 class HandshakeRefused(Exception):
     """The handshake has failed.
 
-    ``reply`` is what to send before closing, and may be empty. ``by_peer``: whether the other side refused.
+    ``reply`` holds the bytes to send before closing the connection, and may be empty. ``by_peer`` is true if it was the
+    other side that refused.
     """
 
     def __init__(self, reason: Refusal, *, reply: bytes = b"", by_peer: bool = False, text: str = "") -> None:
@@ -211,7 +218,10 @@ class Acceptor(_Side):
         self._hello: bytes | None = None
         self._answer = _pack_party(self._nonce, me)
         self.claimed = self.claimed_cluster = ""
-        """The identity and the cluster that the other side claims. Neither is proven before ``peer`` is known."""
+        """The node identity and the cluster id that the connecting side has stated.
+
+        They are unverified until the handshake completes and sets ``peer``.
+        """
 
     def _step(self, kind: int, payload: bytes) -> bytes:
         if self._hello is None and kind == _Kind.HELLO:
@@ -248,7 +258,10 @@ def _refused(reason: Refusal, text: str = "") -> HandshakeRefused:
 
 
 def _take(received: bytearray) -> tuple[int, bytes] | None:
-    """Return the kind and payload of the message, or None if it is incomplete. Raises as soon as it is invalid."""
+    """Parse the handshake message in ``received``, and return its kind and payload, or None if it is incomplete.
+
+    Raises ``HandshakeRefused`` as soon as the bytes cannot be the start of a valid message.
+    """
     if not received.startswith(MAGIC[: len(received)]):
         raise HandshakeRefused(Refusal.TLS if received.startswith(HELLO) else Refusal.STRANGER)
     if len(received) < _PREFIX.size:
@@ -281,7 +294,10 @@ def _pack_party(nonce: bytes, *names: str) -> bytes:
 
 
 def _names_in(payload: bytes, count: int) -> list[str]:
-    """Return the ``count`` names that ``_pack_party`` put after a nonce. Raises ``HandshakeRefused`` otherwise."""
+    """Parse the ``count`` names that follow the nonce in a handshake message, as written by ``_pack_party``.
+
+    Raises ``HandshakeRefused`` if the payload is malformed.
+    """
     names: list[str] = []
     offset = NONCE_BYTES
     for _ in range(count):

@@ -32,19 +32,25 @@ from dkv.runtime.tls import TlsLayer
 OnFrame = Callable[[str, int, bytes], None]
 
 RTT_WEIGHT = 0.125
-"""The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2), for each ping interval since the
-last sample.
+"""The weight of a new sample in the smoothed round-trip time (RFC 6298 §2).
+
+The weight applies once for each ping interval since the previous sample. So a sample counts for more on a link that is
+pinged rarely.
 """
 
 RTT_SAMPLES = 3
-"""How many recent round-trip times are kept. The shortest of three has rarely been delayed by a queue."""
+"""How many recent round-trip times are kept for each link.
+
+With three, at least one of the pings has usually not waited in a queue, so the minimum shows the link's own latency.
+"""
 
 FIRST_RECORD_BYTES = 1024
 LONG_WRITE_BYTES = 8 * FIRST_RECORD_BYTES
-"""The size above which a write on a TLS link starts with a short TLS record.
+"""A write of more than this many bytes on a TLS link is split, so that it starts with a short TLS record.
 
-The receiver can decrypt only complete records, so the short record lets it see early which message is arriving. A
-full-size record takes half a second if four followers share 1 Mbit/s, and they would start an election in that time.
+The receiver can decrypt only complete records. The short record lets a follower see early that a message from its
+leader is arriving. A full-size record can take half a second (with four followers sharing 1 Mbit/s), which is long
+enough for the followers to start an election.
 """
 
 ACK = struct.Struct(">Q")
@@ -91,7 +97,9 @@ class Link(asyncio.Protocol):
         self._options = options
         self._transport: asyncio.Transport
         self._write: Callable[[bytes], None]
-        """Writes everything but data frames: the handshake, pings and acknowledgements."""
+        """The function that writes control data: the handshake, pings and acknowledgements. Data frames do
+        not use it.
+        """
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -179,7 +187,10 @@ class Link(asyncio.Protocol):
             self._transport.write_eof()
 
     def abort(self, why: str) -> None:
-        """Close now; what is queued is lost. ``link_lost`` follows from the loop, never from within this call."""
+        """Close the connection at once, and drop any queued data.
+
+        The event loop calls the owner's ``link_lost`` later. It is never called from within this method.
+        """
         self.ended = self.ended or why
         self._transport.abort()
 
@@ -240,7 +251,7 @@ class Outbound(Link):
 
     @property
     def queued_bytes(self) -> int:
-        """The bytes that ``send`` has accepted and the kernel has not taken yet."""
+        """The number of bytes that ``send`` has accepted, but that have not been passed to the operating system yet."""
         return self._transport.get_write_buffer_size()
 
     def send(self, frames: Sequence[Frame]) -> bool:
@@ -342,8 +353,9 @@ class Inbound(Link):
 
     @property
     def wanted(self) -> str:
-        """A log message that explains why a node of another cluster keeps connecting to this one, and how to
-        stop it.
+        """Return a log message about a node of another cluster that keeps connecting to this node.
+
+        The message explains why that happens and how to stop it.
         """
         caller = self._acceptor.claimed
         cluster = self._acceptor.claimed_cluster
@@ -398,7 +410,7 @@ class Inbound(Link):
 
 
 async def close_all(links: Collection[Link], deadline_s: float) -> None:
-    """Close all links, after letting queued bytes leave for at most ``deadline_s`` (0: not at all)."""
+    """Close all links, after waiting up to ``deadline_s`` seconds for queued data to be sent. 0 means no waiting."""
     if not links:
         return
     closed = [link.closed for link in links]

@@ -28,8 +28,9 @@ class Options:
     connect_deadline_s: float = 3.0
     """The timeout of one attempt to connect to a peer.
 
-    It is long enough to survive one lost SYN, which is resent after 1 s. It is short enough that, after a partition has
-    healed, the node does not wait for the operating system's third retransmission (7 s).
+    It allows for one lost SYN, which the operating system resends after 1 s. A longer timeout would slow down recovery
+    from a network partition: the attempt would wait for the third retransmission, after 7 s, instead of starting
+    afresh.
     """
 
     pending_max: int = 64
@@ -48,9 +49,10 @@ class Options:
     backoff_max_s: float = 0.25
     """The upper limit of the random wait between two attempts to connect to a peer.
 
-    The wait's bound starts at ``backoff_min_s``, and doubles up to this value. A node that restarts without its data
-    listens for longer than this before it may found a new cluster. So the members of its old cluster reach it first
-    (``dkv.node.founding``).
+    The limit for each wait starts at ``backoff_min_s``, and doubles up to this value.
+
+    ``dkv.node.founding`` relies on this value. A node that restarts without its data listens for longer than this
+    before it may create a new cluster. So the members of its old cluster have time to connect to it first.
     """
 
     ping_interval_s: float = 0.5
@@ -63,10 +65,11 @@ class Options:
     """
 
     watched_intervals: int = 3
-    """For how many ping intervals a link is pinged in every interval after it came up or carried a frame.
+    """For how many ping intervals a link counts as active after it came up or last carried a frame.
 
-    After that the link is *quiet*, and is pinged rarely. This period is longer than the pause between an idle
-    follower's replies. It is also longer than the election timeout, after which a follower sends pre-votes.
+    An active link is pinged in every interval. After that, the link is idle (*quiet*) and is pinged rarely. The period
+    is longer than both the gap between an idle follower's replies and the election timeout, after which a follower
+    sends pre-votes.
     """
 
     quiet_intervals: int = 16

@@ -1,8 +1,11 @@
 """Manages a node's links to its peers: one listener, and one outbound link to each other member.
 
-Each node dials every other one, and uses that connection only to send. ``Peers`` owns one task for each dialled peer.
-Links that carry frames are pinged often: those of leaders, of candidates, and of requests between nodes. The others are
-*quiet*, and are pinged seldom, because their number grows by the square of the cluster's size.
+Each node connects to (*dials*) every other node, and uses that connection only to send. ``Peers`` runs one task for
+each peer that it dials.
+
+A link is pinged often if it carries frames, as do the links of leaders and candidates, and links used for requests
+between nodes. The other links are *quiet*. They are pinged rarely, because their number grows with the square of the
+cluster's size.
 
 All callbacks come from the event loop, never from within ``send`` or ``set_addresses``. For each node ``on_up`` and
 ``on_down`` alternate, beginning with ``on_up``. No callback is made once ``close`` has been called.
@@ -47,16 +50,17 @@ class LinkState(StrEnum):
     UP = "up"
     DIALLING = "dialling"
     WAITING = "waiting"
-    """Between two dials."""
+    """The last connection attempt has ended, and the next one has not started yet."""
     UNDIALLED = "undialled"
     """The peer is connected to us, but we do not dial it, because its address is not known."""
 
 
 class Sender:
-    """Keeps the sending link to one peer up: dials, shakes hands, waits until the link is lost, backs off, redials.
+    """Keeps the outbound link to one peer connected, and reconnects with a back-off whenever it is lost.
 
-    ``run`` does all that, in one task that ``Peers`` owns. When it ends, cancelled or not, its connection is closed.
-    ``on_up()`` and ``on_down(reset)`` alternate, and both come from the event loop, never from within a call.
+    The work is done by ``run``, in a task that ``Peers`` owns. When that task ends or is cancelled, the connection is
+    closed. The callbacks ``on_up()`` and ``on_down(reset)`` alternate. They are called from the event loop, never from
+    within a method of this class.
     """
 
     def __init__(
@@ -75,19 +79,23 @@ class Sender:
         source: tuple[str, int] | None = None,
         faults: LinkFaults | None = None,
     ) -> None:
-        """``source`` is the address to dial from; None leaves it to the kernel.
+        """Create the sender for the peer ``node`` at ``address``.
 
+        ``source`` is the local address to connect from. If it is None, the operating system chooses one.
         ``on_stranger`` is called when the node at ``address`` says that it belongs to another cluster.
         """
         self.node = node
         self.address = address
         self.state = LinkState.DIALLING
         self.link: Outbound | None = None
-        """The current connection, authenticated (``state`` is UP) or not yet; None between two connections."""
+        """The current connection, or None if there is none. It is authenticated only once ``state`` is ``UP``."""
         self.connected_since: float | None = None
         self.dropped_frames = 0
         self.idle_intervals = 0
-        """How many ping intervals have begun since a frame was sent, or a link to or from the peer came up."""
+        """For how many ping intervals this link has been idle.
+
+        The count is reset when a frame is sent, and when a link to or from the peer comes up.
+        """
         self.last_error: str | None = None
         self._new_handshake = new_handshake
         self._on_up = on_up
@@ -128,9 +136,10 @@ class Sender:
         self._retired = True
 
     async def run(self, after: Sequence[asyncio.Task[None]]) -> None:
-        """Keep the link up until cancelled or retired.
+        """Keep the link connected until the task is cancelled or ``retire`` is called.
 
-        ``after`` holds the tasks of cancelled senders to the same node, whose links must go down first.
+        ``after`` holds the cancelled tasks of earlier senders for the same peer. This method first waits for them to
+        end, so that the old links are down before the new one comes up.
         """
         if after:
             await asyncio.wait(after)
@@ -236,7 +245,10 @@ NodeId = str
 
 
 class OnDown(Protocol):
-    """The callback for a lost link. ``reset``: the other side closed or reset it, a hint that its process died."""
+    """The callback for a lost link.
+
+    ``reset`` is true if the other side closed or reset the connection, which suggests that its process has died.
+    """
 
     def __call__(self, node: NodeId, *, reset: bool) -> None: ...
 
@@ -254,7 +266,10 @@ class PeerStatus:
     bytes_out: int
     frames_out: int
     frames_dropped: int
-    """The frames dropped for lack of a link or for a full queue, since the peer has had this address."""
+    """How many frames for this peer were dropped, because the link was down or its send queue was full.
+
+    The count restarts when the peer's address changes.
+    """
     inbound: bool
     bytes_in: int
     frames_in: int
@@ -340,7 +355,10 @@ class Peers:
         self._schedule_pings()
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
-        """Set the peers' ``host:port`` by identity. Dials new and moved peers, and disconnects those left out."""
+        """Set the ``host:port`` address of each peer, keyed by node identity.
+
+        New peers and peers with a changed address are connected. Peers that are not in ``addresses`` are disconnected.
+        """
         assert self._upkeep is not None, "the peers were used before start()"
         if self._closing:
             return
@@ -384,9 +402,9 @@ class Peers:
             link.measure()
 
     def attend(self) -> None:
-        """Ping idle links more often for a short time, because a caller is reading the links' status.
+        """Ping idle links more often for a short time. Call this when their status is being read, to keep it fresh.
 
-        At most ``quiet_pings_max`` idle links are still pinged per interval.
+        The limit of ``quiet_pings_max`` idle links per ping interval still applies.
         """
         self._attended_intervals = self._options.watched_intervals
 
@@ -415,7 +433,9 @@ class Peers:
         return {node: self._status_of(node) for node in sorted({*self._senders, *self._listener.inbound})}
 
     def duplicates(self) -> list[tuple[NodeId, str]]:
-        """Return the identity and IP address of each process that keeps dialling under a running peer's identity."""
+        """Return the (identity, IP address) of each process that keeps connecting with the identity of a
+        running peer.
+        """
         return self._listener.duplicates()
 
     @property
@@ -490,10 +510,10 @@ class Peers:
         self._schedule_pings()
 
     def _renew_one(self, tls: Certificates) -> None:
-        """Close one link that still uses outdated certificates, so that it is dialled again with the new ones.
+        """Close one link that still uses outdated TLS certificates, so that it reconnects with the new ones.
 
-        Links last for months, so they would otherwise never pick up a renewal. Only one is closed at a time, because
-        followers that lost their links to the leader together would consider it dead.
+        Links can last for months, so they would otherwise keep the old certificates. Only one link is closed per call.
+        If several followers lost their links to the leader at the same time, they would conclude that it had died.
         """
         for link in (*(sender.link for sender in self._senders.values()), *self._listener.inbound.values()):
             if link is not None and link.ended is None and link.tls is not None and link.tls not in tls.contexts:

@@ -3,16 +3,17 @@
 Everything sent or received passes through a *shaper*: a queue for one direction that applies the faults. A shaper is
 *straight* while it has no effect, and *cut* while it lets nothing through.
 
-Messages pass a shaper one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
-so a ping is repeated. Handshakes are only delayed. The links do not know message types; they get them from
-``LinkFaults.name_of``. While a large message waits for bandwidth, its link sends keep-alives, which stand in for the
-bytes that would keep arriving on a real link.
+Messages pass a shaper one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost
+too, so unanswered pings are repeated. Handshakes are only delayed. A link asks ``LinkFaults.name_of`` for each
+message's type. While a large message waits for bandwidth, its link sends keep-alives, which simulate the bytes that
+would keep arriving on a real link.
 
-The data waiting on a cut link is bounded as on any link: by the send queue's limit, and by the limit on unanswered
-pings. So a cut of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link. While
-the sending direction is cut, the other side is not notified when the link ends. While the receiving direction is cut,
-the link does not read its socket. The operating system then buffers incoming data, and even the end of the stream goes
-unnoticed.
+Data waits in the queue while a link is cut. The usual limits on the send queue and on unanswered pings still apply. So
+a cut of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link.
+
+A cut also hides the end of a connection. While sending is cut, the other side is not notified when this side closes the
+link. While receiving is cut, this side does not read its socket, so it sees neither incoming data nor the end of the
+stream.
 """
 
 from __future__ import annotations
@@ -72,10 +73,10 @@ class _Shaped(Link):
     _shapers: Shapers | None = None
     _paused = False
     _gone = False
-    """Whether writing to the transport is no longer allowed.
+    """Whether this link must no longer write to its transport.
 
-    There are two cases. The transport may have closed, while an injected delay postpones the report of that. Or the
-    link was aborted during an injected cut, and its transport stays open until the cut ends.
+    This happens in two ways. The transport has closed, but an injected delay is holding back that notification. Or the
+    link was aborted during an injected network cut, and its transport is only kept open until the cut ends.
     """
 
     _finished = False
@@ -95,8 +96,10 @@ class _Shaped(Link):
         return shapers
 
     def _update_reading(self) -> None:
-        """Pause reading from the socket while an injected cut blocks receiving, or too much data is queued. Else
-        resume.
+        """Pause or resume reading from the socket.
+
+        Reading is paused while an injected fault blocks the receiving direction, or while too much received data is
+        queued.
         """
         shapers = self._shapers
         if shapers is None or self._transport.is_closing():
@@ -107,7 +110,9 @@ class _Shaped(Link):
             self._transport.pause_reading() if pause else self._transport.resume_reading()
 
     def _arrive(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """Put received data into the receiving shaper, which runs ``call`` when the data are due for delivery."""
+        """Queue received data behind the injected faults. ``call`` delivers the data, and is run when its delay is
+        over.
+        """
         if self._shapers is not None:
             self._shapers.receive.put(partial(self._take_out, call), size_bytes, kind, name)
             self._update_reading()
@@ -194,7 +199,7 @@ class ShapedOutbound(_Shaped, Outbound):
         self._faults = faults
         self._expected = peer
         self._ack_bytes = 0
-        """How many bytes have arrived of an incomplete acknowledgement."""
+        """The number of bytes received so far of an acknowledgement that has arrived only in part."""
 
     def writer(self) -> Callable[[bytes], None]:
         self._open_shapers(self._expected)

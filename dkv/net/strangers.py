@@ -1,7 +1,7 @@
-"""Handshakes with nodes of other clusters, for a node that has no cluster yet or must verify its own.
+"""Handshakes with nodes that may belong to another cluster. No lasting link is set up.
 
-Neither function establishes a lasting link. ``callers`` finds out which nodes have connected to this one, before it
-founds a cluster. ``prove`` checks that a node belongs to a given cluster and knows the secret.
+A node that has no cluster yet uses ``callers`` to find out which nodes are connecting to it, before it creates a new
+cluster. ``prove`` checks that another node belongs to a given cluster and knows the cluster's secret.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from dkv.runtime.connection_errors import contained
 from dkv.runtime.tls import NoTls, between_nodes
 
 HELLO_S = 1.0
-"""The timeout for the first handshake message of a connecting node.
+"""How long to wait for the first handshake message on an accepted connection.
 
-A real node has sent that message long before its connection is accepted.
+A short time is enough, because a real node sends the message while its connection still waits to be accepted.
 """
 
 

@@ -47,11 +47,12 @@ class Renewal:
             load()
 
     def reload(self, *, are_complete: bool = False) -> None:
-        """Poll the files, and reload them if they have changed. Blocks.
+        """Read the files, and call ``load`` if their contents have changed. This method blocks.
 
-        Files that belong together (a key and its certificate) are replaced one by one, so a load may fail in between. A
-        failure is therefore reported only if the files have not changed since the previous poll, or if the operator
-        has said that they ``are_complete``.
+        Related files, such as a key and its certificate, are replaced one after another, so a load may fail halfway
+        through an update. A failure is therefore reported only once the files have stayed the same for two polls in a
+        row. With ``are_complete``, which means that the operator has requested the reload, a failure is reported at
+        once.
         """
         before, self._seen = self._seen, self._contents()
         if self._seen != self._loaded:

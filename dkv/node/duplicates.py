@@ -1,14 +1,14 @@
 """Detects that this process is a *duplicate*: it runs on a copy of a running node's data directory.
 
-Before a node gossips or connects to a peer, it tries a handshake at its own recorded Raft address. If another process
-(the *original*) proves the same identity there, this process is the duplicate. A duplicate keeps running, but stays out
-of the cluster and only reports itself to the original. If it exited, a supervisor would restart it until the original
-happened to be down, and it would then vote with old data.
+Before a node gossips or connects to a peer, it tries a handshake at the Raft address that its data directory records
+for it. If another process (the *original*) proves the same identity there, this process is the duplicate. A duplicate
+keeps running, but stays out of the cluster and only reports itself to the original. If it exited, a supervisor would
+restart it until the original happened to be down, and it would then vote with old data.
 
-A copy made before the node moved to another address has an outdated address on record. So until a leader contacts it, a
-node also asks its peers which address they have for its identity, and tries a handshake there. Even if the original is
-down, a peer that has recorded the move (``dkv.cluster.moves``) shows that this process is a copy. That peer must pass a
-handshake too.
+The original may have moved to another address since the copy was made. So until a leader contacts it, a node also asks
+its peers which address they have for its identity, and tries a handshake there. If a peer has a record of such a move
+(``dkv.cluster.moves``), this process is known to be a copy even while the original is down. The record is trusted only
+if that peer passes a handshake.
 
 These handshakes use the identity ``NAME.duplicate.RANDOM.ADDRESS``, so they never replace an existing link, not even on
 older dkv versions. Duplicates that this check misses are refused by their peers (``dkv.net.door``).
@@ -46,9 +46,10 @@ until this process itself listens. After a timeout, the check is repeated later.
 """
 
 RETRY_S: Final = 1.0
-"""The pause before each repeated search for another process that runs under this node's identity.
+"""The pause before each new search for another process that runs with this node's identity.
 
-A node that has merely restarted is contacted by its leader sooner than this, and so never has to ask its peers.
+The search ends when a leader contacts this node. After an ordinary restart that happens before the first pause is over,
+so the node does not have to query its peers.
 """
 
 ASKED_MAX: Final = 3
@@ -57,15 +58,18 @@ ASKED_MAX: Final = 3
 REPORT_INTERVAL_S: Final = 4.0
 REPORT_VALID_S: Final = 3 * REPORT_INTERVAL_S
 REPORTS_MAX: Final = 16
-"""The maximum number of duplicates (processes on copies of its data directory) that a node remembers and reports."""
+"""How many duplicates of itself a node remembers and reports at most.
+
+A duplicate is another process that runs on a copy of this node's data directory.
+"""
 
 _DUPLICATE: Final = ".duplicate."
 
 
 class Original(NamedTuple):
-    """The real node whose data directory this process runs on a copy of.
+    """Identifies the real node, when this process has found that it runs on a copy of that node's data directory.
 
-    ``raft`` is that node's Raft address. ``has_answered`` says whether it has answered a handshake there.
+    ``raft`` is the real node's Raft address. ``has_answered`` says whether it has answered a handshake there.
     """
 
     raft: str
@@ -88,13 +92,18 @@ class DuplicateCheck:
         call: Call,
         clock: Clock,
     ) -> None:
-        """Set up the check. ``moves`` is how often this node has changed its address, by its own records.
+        """Set up the check for another process with this node's identity.
 
-        ``hints`` is the member list saved in the node's last run, which includes this node's recorded address.
+        ``moves`` is the number of address changes that this node's data directory records. ``hints`` is the member list
+        saved in the node's last run, which includes the node's own address at that time.
         """
         self._recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
         self.members: Callable[[], Sequence[MemberInfo]] = lambda: hints
-        """Returns the members to ask. Once gossip runs, the node supplies newer addresses here."""
+        """A callback that returns the members that can be asked which address they have for this node.
+
+        At first it returns the member list of the last run. Once gossip runs, the node replaces the callback with one
+        that has newer addresses.
+        """
         self._asked_count = 0
         self._me = me
         self._moves = moves
@@ -118,18 +127,18 @@ class DuplicateCheck:
         return await self._probe(self._recorded, PROBE_S if self._has_moved else OWN_ADDRESS_PROBE_S)
 
     async def find_anywhere(self) -> Original | None:
-        """Search for another process with this node's identity, at the node's recorded address and by asking the peers.
+        """Check whether this process runs on a copy of another node's data. If so, return that node, otherwise None.
 
-        Returns the ``Original`` if it answers, or if the peers know that the node has moved to another address.
-        Otherwise returns None.
+        The check first tries a handshake at the address that the data directory records. It then asks the peers. The
+        other node counts as found if it answers a handshake, or if the peers know that it has moved to another address.
         """
         return await self._probe(self._recorded) or await self._probe_listed()
 
     async def find_later(self, is_accepted: Callable[[], bool]) -> Original | None:
-        """Keep searching for another process with this node's identity, until ``is_accepted()`` is true.
+        """Keep searching for another process with this node's identity, and return it if one is found.
 
-        ``is_accepted`` returns whether the cluster has accepted this node at its current address; the result is then
-        None. The search is repeated because the other process may be temporarily unreachable from this one.
+        Returns None as soon as ``is_accepted()`` is true, which means that the cluster has accepted this node at its
+        current address. The search is repeated because the other process may be temporarily unreachable.
         """
         found = await self._probe(self._recorded) if self._has_timed_out else None
         while found is None:
@@ -140,15 +149,18 @@ class DuplicateCheck:
         return found
 
     async def keep_reporting(self, original: str) -> None:
-        """Keep reporting this duplicate process to the real node at ``original``, by repeated handshakes, until
-        cancelled.
+        """Tell the real node at the address ``original`` that this process runs on a copy of its data, until cancelled.
+
+        The report is a handshake, which is repeated every ``REPORT_INTERVAL_S``.
         """
         while True:
             await asyncio.sleep(REPORT_INTERVAL_S)
             await self._probe(original)
 
     async def _probe(self, address: str, timeout_s: float = PROBE_S) -> Original | None:
-        """Return the original if another process proves this node's identity at ``address``."""
+        """Try a handshake at ``address``. If another process proves this node's identity there, return it,
+        else None.
+        """
         self._has_reached_itself = False
         has_passed = await self._passes_handshake(address, self._me.identity, timeout_s)
         return Original(address) if has_passed and not self._has_reached_itself else None
@@ -164,10 +176,11 @@ class DuplicateCheck:
         return True
 
     async def _probe_listed(self) -> Original | None:
-        """Ask a few peers which address they have for this node, and return the ``Original`` found that way, or None.
+        """Ask a few peers for this node's address, to find another process with the same identity.
 
-        A listed address is probed if it is neither this process's address nor the one in its data directory. Successive
-        calls ask different peers in rotation.
+        If a peer names an address that is neither this process's nor the one in its data directory, a handshake is
+        tried there. Returns the real node (``Original``) if one is found, and otherwise None. Successive calls ask
+        different peers.
         """
         peers = self._peers()
         first = self._asked_count % max(1, len(peers))
@@ -203,10 +216,10 @@ class DuplicateCheck:
         return next((member for member in members if member.identity == self._me.identity), None)
 
     def called_by(self, caller: str) -> None:
-        """Handle an inbound connection that has passed the handshake under the identity ``caller``.
+        """Handle an inbound connection that has passed the handshake with the identity ``caller``.
 
-        If it is this process's own probe, record that the probe has reached this process itself. If it comes from a
-        duplicate of this node, record that duplicate's address.
+        Two callers matter. One is this process itself, when its search for a duplicate has tried an address that leads
+        back to it. The other is a process that runs on a copy of this node's data, whose address is then recorded.
         """
         if caller == self._caller.identity:  # The address is another name of this host, or a proxy for it.
             self._has_reached_itself = True

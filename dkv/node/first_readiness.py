@@ -1,7 +1,7 @@
-"""Keeps a node that has just joined unready until every Raft group can survive the loss of one host.
+"""Makes ``/readyz`` fail on a newly joined node until every Raft group can survive the loss of one host.
 
-``dkv.placement.redundancy`` makes the decision. Invariant: once the wait has ended it never starts again, so it cannot
-make a serving node unready.
+``dkv.placement.redundancy`` decides when that is the case. Invariant: this wait happens only once, so it never makes a
+node unready that is already serving.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ It is this long because on a slow link a report waits behind the data that is be
 """
 
 DETECTION_S: Final = 40.0
-"""The time allowed for gossip to declare a dead voter failed.
+"""The time that gossip may need to declare a dead voter failed.
 
-The delay before a surplus voter is removed starts only after that. A new node waits for the sum of both times before it
-concludes that the cluster's repair is making no progress.
+After that, the cluster waits for a configured delay before it removes the dead voter. A newly joined node that waits
+for the cluster to become redundant allows for both periods, before it concludes that no progress is being made.
 """
 
 log = logging.getLogger(__name__)

@@ -31,20 +31,21 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 LISTENING_S = Options().backoff_max_s + 0.15
-"""How long a node listens at its Raft address for members of an existing cluster before it may found a new one.
+"""How long a node listens for connections from an existing cluster before it may create a new cluster.
 
-It is the longest wait between two connection attempts of a member, plus a margin for a busy or distant member. The time
-that the node spends importing Python modules counts towards it, but on a fast machine the imports take less than this.
+Members of an existing cluster keep trying to connect to the node's Raft address. The value is the longest pause between
+two such attempts, plus a margin for a busy or distant member. The node already listens while it imports its Python
+modules, so it only has to wait for the remainder.
 """
 
 CALL_S = 3.0
 """The timeout for one request to the other cluster. A healthy cluster answers in milliseconds."""
 
 INTRODUCTION_S = 5.0
-"""How long a starting node waits for the nodes that connected to its Raft address to appear in gossip as well.
+"""How long a starting node waits for peers that have connected to its Raft address to contact it by gossip too.
 
-They normally appear within milliseconds. The wait must be bounded, because older dkv versions make gossip contact only
-occasionally, and a node with another gossip key or label never does.
+The node needs gossip to learn how to reach their cluster. That normally takes milliseconds. The wait is limited because
+older dkv versions make gossip contact only occasionally, and a node with another gossip key or label never does.
 """
 
 POLL_INTERVAL_S = 0.1
@@ -73,7 +74,10 @@ class OlderCluster(NamedTuple):
 
 
 class OlderClusterFinder:
-    """Looks for a cluster that lists this node as a member, and that the node must join in place of its own."""
+    """Looks for an existing cluster that lists this node as a member.
+
+    A node that has lost its data must rejoin that cluster, instead of creating or keeping a new cluster of its own.
+    """
 
     def __init__(self, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
         self._gossip = gossip
@@ -87,9 +91,11 @@ class OlderClusterFinder:
     async def before_founding(
         self, ours: Ours, callers: Callable[[], Awaitable[Mapping[str, str]]]
     ) -> OlderCluster | None:
-        """Return the cluster to join, or None if this node may found one. Does not wait if no peer has dialled it.
+        """Before this node creates a new cluster, check whether it must join an existing one instead.
 
-        ``callers`` returns the peers that dialled this node recently, as identity → cluster id.
+        Returns the cluster to join, or None if the node may create one. ``callers`` returns the peers that have
+        recently connected to this node, as a map from identity to cluster id. If there are none, this method returns at
+        once.
         """
         heard = dict(await callers())
         if heard:
@@ -113,7 +119,7 @@ class OlderClusterFinder:
             heard |= await callers()
 
     async def watch(self, ours: Callable[[], Ours]) -> OlderCluster | None:
-        """Poll until an older cluster takes precedence over this node's own, and return the older cluster.
+        """Keep checking whether this node must abandon its own one-node cluster for an older one, and return that one.
 
         Returns None once a second node has joined this node's cluster, because such a cluster is never abandoned.
         """
@@ -125,7 +131,10 @@ class OlderClusterFinder:
         return None
 
     async def _judge_all(self, ours: Ours) -> dict[OlderCluster, Judgement]:
-        """Ask each other cluster seen in gossip, and return a judgement for each one that answers."""
+        """Query each foreign cluster that appears in gossip, and decide whether this node must join it.
+
+        Returns the decision for each cluster that has answered.
+        """
         clusters: dict[str, list[tuple[Sighting, tuple[str, int]]]] = {}
         for view in self._gossip.members():
             seen = sighting(view)
@@ -146,9 +155,9 @@ class OlderClusterFinder:
         return judged
 
     async def _ask(self, cluster: str, places: Sequence[str]) -> Nodes | None:
-        """Return the member list of the cluster's leader, or else of any member that answers; None if none does.
+        """Fetch the member list of another cluster from the REST addresses in ``places``.
 
-        ``places``: the REST addresses of the cluster's nodes.
+        The leader's answer is preferred to that of any other member. Returns None if no member answers.
         """
         other = None
         for rest in places:

@@ -24,22 +24,24 @@ A busy node with few keys reuses its freed memory within this time.
 """
 
 SHORT_SHARE: Final = 0.75
-"""The fraction of its memory above which a node returns freed memory to the operating system without waiting.
+"""The memory use, as a fraction of the node's memory, above which freed memory is released without delay.
 
-It cannot count on reusing that memory, because Python cannot put small objects into the freed blocks.
+Normally a node waits before it returns freed memory to the operating system, in case it needs that memory again. When
+memory is low it cannot rely on such reuse, because Python cannot put small objects into the freed blocks.
 """
 
 LONG_PAUSE_BYTES: Final = 768 * 1024 * 1024
-"""The process size from which returning freed memory to the operating system counts as a long pause.
+"""The process size above which returning freed memory to the operating system stalls the process noticeably.
 
-A process of this size may pause for 0.2 s, which is a third of the election timeout. A process of 3 GB paused for up to
-0.8 s. Unless memory is low, a leader postpones such a pause for as long as it leads.
+At this size the stall may last 0.2 s, which is a third of the election timeout. A process of 3 GB stalled for up to 0.8
+s. So a leader of this size returns no memory while it leads, unless memory is low.
 """
 
 STAGGER_S: Final = 5.0
-"""The interval between the long pauses in which different followers return memory to the operating system.
+"""The time offset between large followers when they return freed memory to the operating system.
 
-All followers free memory at the same time, but the leader needs a majority of them to stay responsive.
+Returning memory stalls a large process, and all followers free memory at the same moment. They take turns so that a
+majority stays responsive to the leader.
 """
 
 

@@ -1,7 +1,7 @@
 """Applies ``--groups`` and ``--replicas``, by sharding the cluster or adding Raft groups to it.
 
-Only the leader of the home group does so. That group stores the *table*, which holds these settings and maps keys to
-groups.
+Only the leader of Raft group 1 (the *home* group) applies the flags. That group stores the placement *table*, which
+holds these settings and maps keys to groups.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ def order_of(groups: Groups | None, replicas: int | None, table: Table) -> Setti
 
 
 async def apply_flags(config: Config, sharding: Sharding) -> None:
-    """Apply the flags whenever this node leads the home group.
+    """Apply ``--groups`` and ``--replicas`` to the cluster, whenever this node is the leader of Raft group 1.
 
-    Returns once the table satisfies the flags, whichever leader made the change.
+    Returns once the cluster's sharding settings satisfy the flags, even if another node made the change.
     """
     routing = sharding.routing
     reminders = Reminders()

@@ -1,7 +1,7 @@
-"""Derives a node's *troubles* (health problems) from a snapshot of its condition, in pure functions.
+"""Pure functions that derive a node's health problems (*troubles*) from the facts about its current state.
 
-``/status``, ``/readyz`` and the metrics show the troubles. A trouble that keeps the node from serving names the check
-of ``/readyz`` that it fails. With any other trouble the node still serves, but needs an operator's attention.
+``/status``, ``/readyz`` and the metrics show the troubles. If a trouble keeps the node from serving, it makes one of
+the checks of ``/readyz`` fail. With any other trouble the node still serves, but needs an operator's attention.
 """
 
 from __future__ import annotations
@@ -26,19 +26,20 @@ Followers consider a leader dead if it is blocked for that long.
 """
 
 FILES_SHARE: Final = 0.95
-"""The share of the process's file descriptor limit at which ``few_files`` is reported."""
+"""The health problem ``few_files`` is reported when the process uses this fraction of its file descriptor limit."""
 
 MEMORY_SHARE: Final = 0.8
-"""The share of the store's memory limit at which ``memory_nearly_full`` is reported. The remainder gives the operator
-time to delete keys or to add memory.
+"""The health problem ``memory_nearly_full`` is reported when the store uses this fraction of its memory limit.
+
+The remaining memory gives the operator time to delete keys or to add memory.
 """
 
 RENEWAL_S: Final = 14 * 86_400
 RENEWAL_SHARE: Final = 0.2
-"""The fraction of a certificate's lifetime below which the remaining validity triggers ``certificate_expiring``.
+"""The threshold for the health problem ``certificate_expiring``, as a fraction of the certificate's lifetime.
 
-The remaining validity must also be less than ``RENEWAL_S``. Tools that renew certificates automatically do so earlier
-than that, even for certificates that last only a day.
+The problem is reported when the remaining validity is below both this fraction and ``RENEWAL_S``. Tools that renew
+certificates automatically act earlier than that, even for certificates that last only a day.
 """
 
 CODES: Final = (
@@ -88,7 +89,10 @@ class Trouble(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """The store's estimated memory use, and the smallest limit of any member. ``limited_by`` names that member."""
+    """The store's estimated memory use, and its memory limit.
+
+    The limit is the smallest one that any member of the cluster has. ``limited_by`` is the name of that member.
+    """
 
     used_bytes: int
     limit_bytes: int
@@ -97,7 +101,10 @@ class Memory(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """The validity of the certificate in use. ``problem`` says why newer files are not used, if there are any."""
+    """The validity period of the TLS certificate in use.
+
+    If newer certificate files exist but could not be loaded, ``problem`` gives the reason.
+    """
 
     left_s: float
     lifetime_s: float
@@ -116,8 +123,9 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     yields_because: str = ""
-    """The reason why this node, which was restored from a backup, refuses requests. Empty if it does not
-    refuse them.
+    """Why this node refuses requests after it was restored from a backup, or "" if it does not refuse them.
+
+    A restored node refuses requests while another cluster serves the same data.
     """
     duplicates: Sequence[tuple[str, str]] = ()
     """The identity and address of each process that runs on a copy of a running member's directory."""
@@ -146,7 +154,10 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def damaged(name: str, what: str, waiting_for: str) -> Trouble:
-    """Return the health problem of a node that has corrupt data and waits to rejoin. It reports no other problem."""
+    """Return the health problem for a node whose data is corrupt and that is waiting to rejoin the cluster.
+
+    This is the only problem that such a node reports.
+    """
     return Trouble("damaged", f"{name} is damaged ({what}), and waits to rejoin: {waiting_for}", "started")
 
 
@@ -163,9 +174,10 @@ def duplicate(name: str, original: str) -> Trouble:
 
 
 def left_behind(name: str, moved_to: str) -> Trouble:
-    """Return the health problem of a process that runs on an old copy of a data directory whose node has since moved.
+    """Return the health problem for a process that runs on an old copy of another node's data directory.
 
-    ``moved_to`` is the node's new address. Such a process reports no other problem.
+    The real node has moved to the address ``moved_to`` since the copy was made. This is the only problem that such a
+    process reports.
     """
     text = (
         f"this process runs on a copy of the data directory from before {name} moved to {moved_to}. It may lack "
@@ -236,10 +248,10 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
 
 
 def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Trouble]:
-    """Report groups that have no leader.
+    """Yield a health problem if any Raft group has no leader.
 
-    This fails no readiness check: all nodes report it at once, and a load balancer must still pass on the requests for
-    other groups' keys.
+    This problem does not make ``/readyz`` fail. All nodes report it at the same time, so a load balancer would drop
+    them all, although they can still serve the keys of the other groups.
     """
     if lost := [group for group in groups if group.id != HOME and group.slots and not _may_be_led(group)]:
         which = f"group{'s' * (len(lost) > 1)} {', '.join(str(group.id) for group in lost)}"
@@ -257,9 +269,10 @@ def _may_be_led(group: GroupFigures) -> bool:
 
 
 def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
-    """Report a store that is full or nearly full.
+    """Yield a health problem if the store's memory is full or nearly full.
 
-    This fails no readiness check: all nodes are full at once, and a load balancer must still pass on the deletes.
+    This problem does not make ``/readyz`` fail. All nodes are full at the same time, so a load balancer would drop them
+    all, and clients could not delete keys to free memory.
     """
     use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
     if memory.full:

@@ -1,8 +1,11 @@
-"""Joins a new node to a cluster, and confirms the membership of a node that restarts.
+"""Joins a new node to a cluster, and checks that a restarted node is still a member.
 
-The members to ask are found through gossip. A node with ``--join`` never founds a cluster, unless it is the first of
-``--initial-members``; the module ``founding`` decides whether a node without ``--join`` may. A join request is retried
-until the node is admitted. Later it is sent only to report a new address, because it would undo a removal.
+A new node finds the cluster's members through gossip, and repeats its join request until it is admitted. After that it
+sends a join request only to report a new address. Sending it routinely would add the node again after it had been
+removed.
+
+A node with ``--join`` never creates a new cluster, unless it is the first of ``--initial-members``. For a node without
+``--join``, the module ``founding`` makes that decision.
 
 Invariant: a node concludes that it was removed only from a member list that a linearizable read has confirmed.
 """
@@ -32,17 +35,20 @@ from dkv.runtime.clock import Clock
 
 
 class Found(NamedTuple):
-    """The result of ``search``: the REST addresses at which to ask to join, or else a ``problem`` for the operator."""
+    """The result of ``search``: the REST addresses to which a join request can be sent.
+
+    If there are none, ``problem`` explains why, for the operator.
+    """
 
     rest: tuple[str, ...] = ()
     problem: str = ""
 
 
 def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -> Found:
-    """Find the members that a new node can ask to join, in gossip's ``views``.
+    """Find the cluster members to which a new node can send its join request, in gossip's member list ``views``.
 
-    ``me`` is this node's name. ``targets`` are the addresses of ``--join``, which select the cluster if gossip shows
-    several.
+    ``me`` is this node's name. ``targets`` are the addresses given with ``--join``. If gossip shows several clusters,
+    these addresses determine which one to join.
     """
     others = [view for view in views if view.name != me and view.status is Status.ALIVE]
     if not others:
@@ -69,11 +75,11 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
 
 
 def awaited(views: Iterable[MemberView], initial_members: Sequence[str]) -> list[str] | None:
-    """Return the names of the nodes that must appear in gossip before the first initial member may found the cluster.
+    """Return the names of the nodes that must still appear in gossip before a new cluster may be created.
 
-    Returns None if a cluster is already running. The founding node waits for all initial members, and for any failed
-    member of an existing cluster. A majority is not enough, because any missing node may hold the only remaining copy
-    of the data.
+    Returns None if a cluster is already running. The first of the ``initial_members`` creates the cluster. It waits for
+    all initial members, and also for any failed node that gossip shows as a member of an existing cluster. A majority
+    is not enough, because any missing node may hold the only remaining copy of the data.
     """
     nodes = sightings(views)
     if any(node.cluster and node.is_alive for node in nodes):
@@ -107,7 +113,10 @@ RETRY_S = 0.25
 """The pause between two rounds of join requests. An election takes about a second."""
 
 POLLS_PER_RETRY = 10
-"""How many times per ``RETRY_S`` pause a joining node checks whether gossip has found a cluster, or it is a voter."""
+"""How many times a joining node checks for progress during one pause of ``RETRY_S``, so that it can continue early.
+
+Progress means that gossip has found a cluster, or that the node has become a voter.
+"""
 
 COMPLAIN_S = 5.0
 """The first interval between the warnings that a node logs while it waits to join or found a cluster."""
@@ -115,17 +124,20 @@ COMPLAIN_S_MAX = 60.0
 """The maximum interval between a waiting node's warnings. The interval starts at ``COMPLAIN_S`` and doubles."""
 
 REFUSED_MAX = 20
-"""The number of refused join requests after which the start fails, which takes 5 s. A refusal may be temporary: another
-membership change is under way, or the node's former identity is not yet known to be dead.
+"""The number of refused join requests after which the node gives up starting. That many take 5 s.
+
+The node retries because a refusal may be temporary. Another membership change may be in progress, or the cluster may
+not know yet that the previous node with this name is dead.
 """
 
 LOST_S = 10.0
 """How long a node goes without a leader before it asks the other members whether it is still a member."""
 
 NEWER_MEMBERS_MAX = 3
-"""How many nodes known only from gossip a leaderless node asks whether it is still a member of the cluster.
+"""The maximum number of extra nodes that a node without a leader asks whether it is still a cluster member.
 
-They are asked in addition to the members that it has on record. One node that is serving is enough for an answer.
+It first asks the members that it has on record. The extra nodes are those that it knows only from gossip. A few are
+enough, because any serving node can answer.
 """
 
 ASK_AGAIN_S = 2.0
@@ -158,7 +170,7 @@ class Joiner:
     """Makes a node's requests about its own membership: first ``join``, and then ``maintain_membership``."""
 
     def __init__(self, me: MemberInfo, targets: Sequence[Address], gossip: Gossip, call: Call, clock: Clock) -> None:
-        """``targets``: gossip addresses of members, from ``--join``."""
+        """Create the joiner. ``targets`` are the gossip addresses of cluster members, as given with ``--join``."""
         self._me = me
         self._targets = targets
         self._gossip = gossip
@@ -168,10 +180,10 @@ class Joiner:
         """The cluster's feature level, valid once ``join`` has returned."""
 
     async def should_found(self, initial_members: Sequence[str]) -> bool:
-        """Return whether this node, whose data directory is empty, is to found the cluster.
+        """Return whether this node, whose data directory is empty, should create a new cluster.
 
-        Only the first of ``initial_members`` does. It waits here until gossip shows either all initial members (True)
-        or an existing cluster (False).
+        Only the first node in ``initial_members`` may do so, and all others get False at once. The first node waits
+        here. It gets True when gossip shows all initial members, and False when gossip shows an existing cluster.
         """
         if not initial_members or initial_members[0] != self._me.name:
             return False
@@ -184,12 +196,12 @@ class Joiner:
         return missing is not None
 
     async def join(self, *, returns: bool = False) -> Identity:
-        """Request to join the cluster until admitted, and return the identity to store. The data directory must be
-        empty.
+        """Send join requests until the cluster admits this node, and return the identity that the node must store.
 
-        ``returns`` is True if this node is a former member. Such a node retries after any number of refusals, because
-        the name belongs to it and another membership change may take a long time. Raises ``StartupError`` when the node
-        gives up.
+        The data directory must be empty. Raises ``StartupError`` if the node gives up.
+
+        Set ``returns`` if this node is a former member that is coming back. It then keeps retrying however often it is
+        refused, because its name is known to be its own, and another membership change may block it for a long time.
         """
         answer = await self._ask_until_let_in(returns)
         self.feature_level = answer.feature_level
@@ -290,10 +302,11 @@ class Joiner:
             settled.set()
 
     async def _report_new_address(self, components: Components) -> None:
-        """Send the join request again if this node's Raft address has changed, and it is still a member.
+        """If this node is still a member but its Raft address has changed, report the new address with a join request.
 
-        A member at an unchanged address need not ask, because its peers dial it. Gossip normally reports a new address
-        sooner, but not if gossip is blocked, and not to a leader of version 0.1.
+        Nothing is sent if the address is unchanged, because the peers then connect by themselves. Normally gossip
+        spreads a new address sooner than this request. The request is needed if gossip is blocked, or if the leader
+        runs dkv 0.1.
         """
         me = self._me
         has_moved = any(

@@ -17,17 +17,19 @@ log = logging.getLogger(__name__)
 KEYS_MIN = 50_000
 """The number of keys at which the heap is first moved into huge pages.
 
-That many keys take 15 MiB, and for less memory the TLB is large enough. The threshold counts keys, not bytes, because a
-few large values would gain nothing, and the move delays the node's other memory operations.
+That many keys take 15 MiB, and the CPU's TLB covers a smaller heap anyway. The threshold is a number of keys and not of
+bytes, because huge pages do not help with a few large values. Moving the heap has a cost too: it delays the node's
+other memory operations.
 """
 
 Background = Callable[[Callable[[], object], Callable[[Any], None]], None]
 
 
 class LargePages:
-    """Runs ``move`` in the background each time the keys have grown by half.
+    """Moves the heap into huge pages, in the background, each time the number of keys has grown by 50 %.
 
-    ``key_count`` returns the current number of keys. The Raft host calls ``follow`` regularly to check that number.
+    The callback ``move`` does the moving, and ``key_count`` returns the current number of keys. The Raft host calls
+    ``follow`` regularly to check that number.
     """
 
     def __init__(self, key_count: Callable[[], int], background: Background, move: Callable[[], object]) -> None:

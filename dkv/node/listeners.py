@@ -32,8 +32,10 @@ from dkv.protocol.addresses import Address, is_loopback, is_name
 from dkv.runtime.files import OS_FILES, Files, replace_file
 
 NAME_TIMEOUT_S: Final = 60.0
-"""How long a look-up is retried: twice as long as the name servers of Kubernetes cache an answer. After that the name
-is probably mistyped.
+"""How long a starting node keeps trying to resolve its own host name.
+
+This is twice the time for which Kubernetes' name servers cache an answer. If the name still does not resolve after
+that, it is probably mistyped.
 """
 
 NAME_RETRY_S: Final = 0.5
@@ -46,7 +48,10 @@ log = logging.getLogger(__name__)
 
 
 class Listeners(NamedTuple):
-    """The advertised addresses, and the bound sockets of Raft and gossip. HTTP is already being served."""
+    """The addresses that a node advertises, and its bound Raft and gossip sockets.
+
+    There is no HTTP socket here, because the HTTP server is already running.
+    """
 
     rest: Address
     raft: Address
@@ -56,9 +61,9 @@ class Listeners(NamedTuple):
 
 
 async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None, files: Files) -> Listeners:
-    """Bind the three ports, start serving HTTP, and save the ports for the next start. Raises ``StartupError``.
+    """Bind the REST, Raft and gossip ports, start serving HTTP, and save the port numbers for the next start.
 
-    ``raft_socket``: the Raft socket, if it is already bound.
+    Pass ``raft_socket`` if the Raft port is already bound. Raises ``StartupError``.
     """
     path = config.data_dir / "ports.json"
     endpoints = config.endpoints
@@ -90,9 +95,10 @@ async def _serve_preferring_last_port(serve: Serve, host: str, wanted: int, befo
 
 
 async def _bindable(host: str) -> str:
-    """Return the host to bind: ``host``, or its first local address if it also resolves to other machines.
+    """Return the host name or IP address to bind for ``host``.
 
-    Raises ``NotFound`` if it resolves to no local address.
+    This is normally ``host`` itself. If ``host`` resolves to addresses of both this machine and others, it is the first
+    address of this machine. Raises ``NotFound`` if none of the addresses belongs to this machine.
     """
     if not is_name(host):
         return host

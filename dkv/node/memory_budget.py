@@ -31,7 +31,7 @@ from dkv.raft.options import CHECKPOINT_LAG_MAX, LOG_SHARE
 MIB: Final = 1024 * 1024
 
 PROCESS_BYTES: Final = 128 * MIB
-"""Set aside for the interpreter, the libraries, the buffers of links and the cache of scanned rows."""
+"""The memory set aside for the interpreter, the libraries, the peer links' buffers and the cache of scanned rows."""
 
 PART_BYTES_MIN: Final = 32 * MIB
 """The minimum memory budget of each component of a node.
@@ -40,10 +40,10 @@ It holds two request bodies of the maximum size, or the change history of 16 log
 """
 
 USUAL_LOG_BYTES: Final = 64 * MIB
-"""The maximum size that the log of a small state reaches with the default settings.
+"""The memory that the Raft log may take when the state is small and the settings are the defaults.
 
-It is also the minimum budget for the log kept for a follower that is catching up. With less, no log could be kept for
-that follower.
+It is also the minimum budget for the log entries that a leader keeps for a follower that is catching up. With a smaller
+budget, the leader could keep no log for that follower.
 """
 
 HISTORY_BYTES_MIN: Final = 4 * MIB
@@ -53,19 +53,22 @@ It holds one full history segment that ends with a log entry of the maximum size
 """
 
 LOG_FRACTION_MIN: Final = LOG_SHARE / 2
-"""The log may always grow to this fraction of the state, so checkpoints come at most twice as often as usual."""
+"""The minimum size that the Raft log may reach before a checkpoint is due, as a fraction of the state's size.
+
+It is half the usual fraction, so even when memory is low, checkpoints are at most twice as frequent as usual.
+"""
 
 CATCH_UP_FRACTION: Final = 2 / 3
-"""The memory for log entries kept for a follower that is catching up, as a fraction of the state's size.
+"""The memory for the log entries that a leader keeps for a lagging follower, as a fraction of the state's size.
 
-It is taken from the memory reserved for a second copy of the state. The rest of that reserve holds the data written
-during a checkpoint.
+Each node reserves memory for a second copy of the state, which it needs only to load a snapshot as a follower. A leader
+uses this part of that reserve for the log entries. The rest holds the data written during a checkpoint.
 """
 
 BORROWED_FRACTION: Final = 0.9
-"""The fraction of the memory reserved for lagging followers that the ordinary log may use while no follower needs it.
+"""How much of the memory reserved for lagging followers the ordinary Raft log may borrow while no follower lags.
 
-A log of that size can still be kept entirely if a follower then needs it.
+The fraction is below 1, so that the whole log still fits into the reserve if a follower then needs it.
 """
 
 AMPLE_FACTOR: Final = 2.5
@@ -76,15 +79,16 @@ other components need the rest.
 """
 
 WAITING_QUOTA_BYTES: Final = 1536 * MIB
-"""The memory quota from which a node allows the full number of waiting uploads (``api.admission.bulk``).
+"""The memory quota at or above which a node allows the maximum number of queued uploads (``api.admission.bulk``).
 
-Full upload queues need 460 MB of buffers.
+That many queued uploads need 460 MB of buffers. A node with a smaller quota allows proportionally fewer.
 """
 
 WAITING_FRACTION_MIN: Final = 0.25
-"""The minimum fraction of the usual number of waiting uploads that a node with little memory allows.
+"""The lower bound on how many uploads a node with little memory lets wait, as a fraction of the normal limit.
 
-This still lets 128 uploads wait unread, which is how many one client sends to 16 Raft groups.
+At this bound, 128 uploads can still wait with their bodies unread. That is as many as one client sends to 16 Raft
+groups.
 """
 
 
@@ -147,9 +151,9 @@ def bodies_bytes_max(quota_bytes: int) -> int:
 
 
 def waiting_fraction(quota_bytes: int) -> float:
-    """Return the fraction of the usual number of uploads that may wait at a node with this memory quota.
+    """Return the factor by which the limit on waiting uploads is scaled down for a node with this memory quota.
 
-    The limit does not apply to requests without a large body.
+    An upload is a request with a large body. The limit does not apply to other requests.
     """
     return max(WAITING_FRACTION_MIN, min(1.0, quota_bytes / WAITING_QUOTA_BYTES))
 

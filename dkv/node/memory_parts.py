@@ -24,11 +24,11 @@ from dkv.store.quota import estimate_bytes
 log = logging.getLogger(__name__)
 
 PERIOD_S: Final = 0.5
-"""How often the memory of the node's components is measured.
+"""How often the memory of the node's components is measured, and trimmed to their budgets.
 
-The changes made since the last measurement are never trimmed from a change history, for two reasons. Watches read
-changes only after an iteration of the Raft loop, which may have applied more than the history's budget. And a watch
-that has lost its connection needs them when it reconnects.
+A change history always keeps the changes of the last such period, even if they exceed its budget. One iteration of the
+Raft loop may apply more than the budget, and watches can read those changes only after the iteration. A watch that has
+lost its connection also needs them when it reconnects.
 """
 
 
@@ -41,11 +41,13 @@ class Requests(Protocol):
 
 
 class _Changes(NamedTuple):
-    """A set of change histories that share the same values in memory, with their memory use.
+    """A set of change histories that share the same values in memory, and the memory that they use.
 
-    ``histories`` holds a local replica's history and its copies (*mirrors*), or a single mirror of a group that has no
-    replica on this node. ``own_bytes`` is the memory that they take together. ``current_bytes`` is the additional size
-    of values that keys still have, which is counted as key memory instead.
+    A *mirror* is a copy of a Raft group's change history. ``histories`` holds a local replica's history and its
+    mirrors. For a group without a replica on this node, it holds a single mirror.
+
+    ``current_bytes`` is the size of the values in these histories that are still the current values of their keys. That
+    memory is attributed to the keys. ``own_bytes`` is the remaining memory of the histories.
     """
 
     histories: list[History]
@@ -114,8 +116,10 @@ class MemoryParts:
             log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
 
     def _rank(self) -> int | None:
-        """Return this node's position among the sorted voters, from 0, or None if it leads a group with other
-        voters.
+        """Return this node's position, from 0, in the sorted list of voters.
+
+        Nodes use the position to return freed memory to the operating system at different times. Returns None if this
+        node leads a Raft group that has other voters.
         """
         if any(replica.is_leader and len(replica.voters) > 1 for replica in self._replicas()):
             return None
@@ -165,10 +169,10 @@ def _changes_of(machine: KeyValue, mirrors: list[History]) -> _Changes:
 
 
 def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget, *, is_short: bool) -> None:
-    """Apply the memory budget to the Raft logs of all replicas.
+    """Apply the node's memory budget to the Raft logs of all its replicas.
 
-    The log budget is divided in proportion to the sizes of the replicas' states. Of the budget for followers that are
-    catching up, each group may use whatever the other groups are not using.
+    The budget for ordinary logs is divided in proportion to the sizes of the replicas' states. The budget for log
+    entries kept for lagging followers is a shared pool: each group may use whatever the other groups are not using.
     """
     overhead = sum(each.log.memory_bytes for each in replicas) / max(1, sum(each.log.size_bytes for each in replicas))
     held_bytes = sum(each.state.catch_up_bytes for each in replicas)

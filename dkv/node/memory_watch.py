@@ -1,4 +1,7 @@
-"""Keeps a node's memory quota up to date with the size of its state and the limits that the members gossip."""
+"""Keeps a node's memory quota up to date.
+
+The quota tracks the size of the node's state, and the memory limits that all members announce through gossip.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ from dkv.store.quota import Limit, Quota
 log = logging.getLogger(__name__)
 
 LIMITS_PERIOD_S: Final = 1.0
-"""How often the limits are read from gossip's tags. They change only when a node starts or leaves."""
+"""How often the members' memory limits are read from their gossip tags.
+
+The limits change only when a node starts or leaves.
+"""
 
 
 class MemoryWatch:

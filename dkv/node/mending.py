@@ -1,9 +1,9 @@
-"""Makes a node with damaged data wait until the cluster no longer needs that data, and can safely rejoin.
+"""Makes a node with damaged data wait until it is safe to discard that data and rejoin the cluster.
 
 ``Node`` runs this instead of Raft. The node gossips like a new node, so that it finds members that have moved. It
 accepts no Raft link, so it casts no vote and counts towards no majority. ``dkv.cluster.readmission`` decides when the
-wait is over. The node then moves its data aside and proceeds like a node that has lost its disk: it joins under a new
-identity, and the leader removes the former identity.
+cluster no longer needs the node's data. The node then moves its data aside and proceeds like a node that has lost its
+disk: it joins under a new identity, and the leader removes the former identity.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ log = logging.getLogger(__name__)
 
 
 class Permit(NamedTuple):
-    """Permission to give up ``identity`` in ``cluster`` and rejoin. ``gossip`` holds the members' gossip addresses."""
+    """Permission for a damaged node to discard its ``identity`` and rejoin ``cluster`` as a new member.
+
+    ``gossip`` holds the gossip addresses of the cluster's members.
+    """
 
     cluster: str
     identity: str
@@ -68,10 +71,10 @@ def former_self(name: str, directory: Path, files: Files) -> Former:
 
 
 class Mending:
-    """Polls the other members on behalf of a damaged node, until it may rejoin.
+    """Polls the other members on behalf of a node with damaged data, until that node may rejoin the cluster.
 
-    ``what`` describes the damage, and ``former`` the node as it was. ``hints`` are the members known in its last run.
-    ``waiting_for`` says why the node is still waiting.
+    ``what`` describes the damage. ``former`` holds the node's identity and cluster from before the damage. ``hints`` is
+    the member list saved in its last run. ``waiting_for`` gives the reason why the node is still waiting.
     """
 
     def __init__(self, what: str, former: Former, hints: Sequence[MemberInfo], call: Call, clock: Clock) -> None:
@@ -120,10 +123,11 @@ class Mending:
         return found
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
-        """Ask all known members for ``/nodes``. Return the best answer, and which members serve, refuse or are silent.
+        """Send ``GET /nodes`` to all known members, and return one answer and a summary of who answered.
 
-        The best answer is the leader's, or else any member's. A node of another cluster at a member's address counts as
-        silent.
+        The answer is the leader's if there is one, and otherwise any member's. The summary says which members served
+        the request, which refused it, and which did not answer. If a node of another cluster answers at a member's
+        address, that member counts as not answering.
         """
         members = [*self._hints, *(seen.member for seen in sightings(gossip.members()) if seen.is_alive)]
         names = {member.rest: member.name for member in members if member.name != self.former.name}

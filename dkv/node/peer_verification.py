@@ -1,10 +1,11 @@
-"""Prevents the root token from being sent to a foreign program that has taken over a member's REST address.
+"""Prevents a node from sending its root access token to a foreign program that listens at a member's REST address.
 
-Without TLS, a REST call cannot verify who answers. The Raft handshake can, because it proves the cluster id and the
-cluster's secret. ``PeerCalls`` consults this module before every call that would carry the token unencrypted.
+Nodes authenticate their REST calls to each other with that token. Without TLS, a REST call cannot verify who answers. A
+Raft handshake can, because it proves the cluster id and the cluster's secret. So ``PeerCalls`` consults this module
+before every call that would carry the token unencrypted.
 
-Invariant: an address is accepted only if it belongs to a node to which this node has a Raft link, or to a node that has
-just passed a handshake.
+Invariant: the token is sent only to the address of a node that has a Raft link with this node, or that has just passed
+a handshake.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from dkv.node.status import Components
 from dkv.runtime.clock import Clock
 
 REMEMBERED_MAX: Final = 16
-"""How many nodes that have passed the verification are remembered.
+"""How many nodes are remembered after a handshake has verified that they belong to the cluster.
 
-This is needed by a joining node whose name is already taken: it pauses its gossip, and then calls a verified node
-again.
+Normally a node's addresses are looked up in gossip. But a joining node whose name is already taken pauses its gossip,
+and must still be able to call a node that it has verified.
 """
 
 
@@ -38,11 +39,11 @@ class Claim(NamedTuple):
 
 
 def claims_at(rest: str, listed: Iterable[Claim], seen: Iterable[Sighting]) -> list[Claim]:
-    """Return the nodes that, according to gossip or the member list, have the REST address ``rest``.
+    """Return the nodes whose current REST address is ``rest``, according to gossip or the member list.
 
-    Only each node's newest addresses count. Otherwise a node that changed only its REST address would still make its
-    old address look trustworthy. So gossip (``seen``) overrides ``listed``, and within ``listed`` later items override
-    earlier ones.
+    If the sources disagree about a node, only its newest addresses are used: gossip (``seen``) overrides ``listed``,
+    and later items of ``listed`` override earlier ones. Otherwise a node that has changed only its REST address would
+    pass the Raft handshake, and its old REST address would be trusted.
     """
     gossiped = [Claim(each.member, each.cluster) for each in seen if each.is_alive and each.cluster]
     newest = {claim.member.identity: claim for claim in (*listed, *gossiped)}
@@ -52,8 +53,8 @@ def claims_at(rest: str, listed: Iterable[Claim], seen: Iterable[Sighting]) -> l
 class PeerVerifier:
     """Verifies that a REST address belongs to a node that knows this node's cluster secret.
 
-    A starting node learns about the other nodes in three steps: from its last run (``recall``), from ``gossip``, and
-    then from its ``components``.
+    To do so, it must know the other nodes' addresses. A starting node supplies three sources as they become available:
+    the member list of its last run (``recall``), then ``gossip``, and finally its running ``components``.
     """
 
     def __init__(self, name: str, prove: Prove, clock: Clock) -> None:
@@ -70,7 +71,10 @@ class PeerVerifier:
         self._recalled = [Claim(member, cluster) for member in members]
 
     async def verify(self, rest: str, deadline: float) -> str:
-        """Return "" if the node at ``rest`` may get the root token, and otherwise why it may not."""
+        """Check whether it is safe to send the root access token to the REST address ``rest``.
+
+        Returns "" if it is safe, and otherwise the reason why it is not.
+        """
         if self._has_link_to(rest):
             return ""
         seen = [] if self.gossip is None else sightings(self.gossip.members())
@@ -97,10 +101,11 @@ class PeerVerifier:
         return [Claim(member, self.components.cluster) for member in self.components.directory.members()]
 
     async def _shake_hands(self, claim: Claim, deadline: float) -> None:
-        """Verify the node in ``claim`` by a Raft handshake.
+        """Check by a Raft handshake that the node described in ``claim`` belongs to the cluster and knows its secret.
 
-        The handshake may use at most half of the time left until ``deadline``, so that the REST call can still be made
-        without the token if it fails.
+        This check precedes a REST call to that node, and decides whether the call may carry the root access token. If
+        the check fails, the call is still made, but without the token. To leave time for that call, the handshake may
+        use only half of the time until ``deadline``.
         """
         # A handshake replaces any connection with the same identity, such as this node's link.
         caller = MemberInfo(f"{self._name}.verifies.{secrets.token_hex(4)}", self._name, "", "")

@@ -25,8 +25,9 @@ from dkv.raft.storage.data_directory import check_access
 from dkv.runtime import linux, logs, reload_signals
 
 OPEN_FILES = (1 << 20, 10_240)
-"""The open-file limits to try if the system refuses to raise the soft limit to the hard one. They are the maxima of
-Linux (``fs.nr_open``) and macOS (``OPEN_MAX``).
+"""Fallback values for the limit on open files, tried if the soft limit cannot be raised to the hard limit.
+
+They are the maximum on Linux (``fs.nr_open``) and on macOS (``OPEN_MAX``).
 """
 
 
@@ -58,13 +59,14 @@ def _trace_aborts() -> None:
 
 
 def _listen_early(config: Config) -> socket.socket | None:
-    """Listen at the Raft address before the slow Python imports, if this node may be about to found a cluster.
+    """Start listening at the Raft address early, if this node may be about to create a new cluster.
 
-    If the node has lost its data and its cluster still runs, the members keep connecting to this address. The module
-    ``founding`` detects the cluster by those connections. They queue up during the imports, which take most of the
-    startup time, so that check rarely has to wait.
+    The node may in fact have lost its data, while its cluster still runs. In that case the members keep connecting to
+    this address, and the module ``founding`` detects the cluster by those connections. This function runs before the
+    slow Python imports, so the connections queue up meanwhile, and that check rarely has to wait.
 
-    Returns the socket. Returns None if it is not needed, or if the bind fails, which the node reports later.
+    Returns the socket, or None if it is not needed. It also returns None if the bind fails; the node reports that error
+    later.
     """
     places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):
@@ -77,10 +79,10 @@ def _listen_early(config: Config) -> socket.socket | None:
 
 
 def allow_open_files() -> None:
-    """Raise the limit on open files as far as the system allows, since each client connection takes one.
+    """Raise the limit on open files as far as the system allows, since each client connection needs a descriptor.
 
-    Shells set 1,024 for the sake of programs that use ``select``, which cannot handle more. A node does not use
-    ``select``, and starts no other program that would inherit the limit.
+    Shells keep the limit at 1,024 because ``select`` cannot handle more descriptors. Raising it is safe here: a node
+    does not use ``select``, and starts no other program that would inherit the limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for limit in (hard, *OPEN_FILES):

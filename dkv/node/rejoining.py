@@ -1,6 +1,8 @@
-"""Prepares a node to set its data aside and join anew: after damage, or because an older cluster lists it.
+"""Prepares a node to move its data out of the way and join a cluster as a new member.
 
-This module only records the plan on disk. The process's next ``Node`` carries it out (``dkv.cluster.set_aside``).
+This is needed if the data is damaged, or if the node has created a cluster of its own although an older cluster lists
+it as a member. This module only records the plan on disk. The process then starts a new ``Node``, which carries the
+plan out (``dkv.cluster.set_aside``).
 """
 
 from __future__ import annotations
@@ -47,7 +49,11 @@ class Rejoining:
         self._wall_ms = wall_ms
 
     def targets(self, given: Iterable[str]) -> tuple[Address, ...]:
-        """Return the gossip addresses to join: ``given``, or if it is empty, those that an earlier call has saved."""
+        """Return the gossip addresses through which to rejoin, and save them in the data directory.
+
+        These are the addresses in ``given``. If ``given`` is empty, the addresses saved by an earlier call are
+        returned.
+        """
         targets = recall_targets(self._config.data_dir / "join.json", list(given), self._files)
         return tuple(map(parse_address, targets))
 

@@ -38,18 +38,19 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 
 DIAL_S: Final = 0.25
-"""The pause between two attempts of a recovered cluster to connect to a member that it gave up as lost.
+"""The pause between two attempts to connect to a member that ``dkv recover`` has left out of the new cluster.
 
-It is the same pause as for any member that is down.
+The new cluster connects to such a member to tell it to stop. The pause is the same as for any member that is down.
 """
 
 POLL_INTERVAL_S: Final = 0.025
 SEARCHES: Final = 40
-"""How many times a restarted node checks, before it serves, whether ``dkv recover`` has replaced its cluster.
+"""How many times a restarted node checks whether ``dkv recover`` has replaced its cluster, before it serves.
 
-It checks only while it has no link to some member. The checks are ``POLL_INTERVAL_S`` apart, so they take one second,
-in which the new cluster tries to connect four times. The limit is a count and not a duration, because a node receives
-nothing while it applies a long log.
+The checks end early once the node has links to all members. They are ``POLL_INTERVAL_S`` apart, and take one second in
+total. A replacing cluster would try to connect to this node four times in that second.
+
+The limit is a count and not a duration, because a node that is applying a long log receives nothing meanwhile.
 """
 
 CALL_S: Final = 2.0
@@ -59,19 +60,23 @@ WATCH_S: Final = 1.0
 """The pause between two checks, while the node serves, of whether ``dkv recover`` has replaced its cluster."""
 
 CLAIMS_MAX: Final = 16
-"""The maximum number of nodes that one search verifies, among those that claim to have replaced this cluster.
+"""The maximum number of nodes that are checked by a handshake in one search for a cluster that replaces this one.
 
-The claims come from gossip. The limit is needed because any gossip agent can make such a claim.
+The candidates are the nodes that claim in gossip to belong to such a cluster. The limit is needed because any gossip
+agent can make that claim.
 """
 
 ANSWERED_S: Final = 2.0
-"""The pause before a lost member's address is tried again, if something answered there or its name did not resolve."""
+"""The longer pause before the next attempt to contact a member that ``dkv recover`` has left out.
+
+It applies if something answered at the member's address, or if its host name did not resolve.
+"""
 
 EAGER_MS: Final = 30 * 86_400_000
 LATE_S: Final = 10.0
-"""The pause between two attempts to reach a lost member, once a month (``EAGER_MS``) has passed since the recovery.
+"""The pause between attempts to contact a member that ``dkv recover`` left out over a month ago (``EAGER_MS``).
 
-By then the member's address has probably been reassigned.
+The attempts are rare by then, because the member's address has probably been reassigned.
 """
 
 _REPLACED_BY: Final = ".replaced-by."
@@ -83,7 +88,7 @@ log = logging.getLogger(__name__)
 
 
 class SuccessorDetector:
-    """Finds out whether another cluster has replaced this node's."""
+    """Finds out whether ``dkv recover`` has replaced this node's cluster with a new one."""
 
     def __init__(self, components: Components, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
         self._components = components
@@ -117,10 +122,11 @@ class SuccessorDetector:
             search.cancel()
 
     async def may_serve(self) -> bool:
-        """Wait briefly for proof that ``dkv recover`` has replaced this cluster, and return True if none arrives.
+        """Return whether this restarted node may serve, which it must not if ``dkv recover`` has replaced its cluster.
 
-        Call this while ``successor`` is running. A recovery always takes a surviving member into the new cluster. So if
-        this node has links to all members, there was no recovery, and the wait ends early.
+        The method waits briefly for proof of a replacement, so call it while ``successor`` is searching for one. The
+        wait ends early once this node has links to all members. A recovery would have taken at least one of them into
+        the new cluster.
         """
         for _ in range(SEARCHES):
             if self._successor or not self._unlinked_members():
@@ -173,7 +179,10 @@ class SuccessorDetector:
 
 
 class ReplacementNotifier:
-    """Tells the members that a recovery left behind to stop, whenever one listens at its old address again."""
+    """Tells the members that ``dkv recover`` left out of the new cluster to stop, if they come back.
+
+    It keeps connecting to their old addresses.
+    """
 
     def __init__(self, components: Components, prove: Prove, clock: Clock) -> None:
         self._components = components
@@ -184,7 +193,10 @@ class ReplacementNotifier:
         self._reminders = Reminders()
 
     async def run(self) -> None:
-        """Dial the lost members until cancelled. Returns at once in a cluster that was never recovered."""
+        """Keep connecting to the members that ``dkv recover`` left out, until cancelled.
+
+        Returns at once in a cluster that was not created by a recovery.
+        """
         while is_recovered(self._components.cluster):
             await asyncio.gather(*map(self._keep_telling, lost_in(self._components.replica.machine.system)))
             await asyncio.sleep(WATCH_S)  # A joiner knows of no lost members until it has received the state.
@@ -200,7 +212,7 @@ class ReplacementNotifier:
         return raft == self._me.raft or any(each.raft == raft and peers.is_up(each.identity) for each in members)
 
     async def _tell(self, lost: Lost) -> float:
-        """Dial one lost member, and return the seconds to pause before the next attempt."""
+        """Try to tell one member that ``dkv recover`` left out to stop. Return the seconds until the next attempt."""
         try:
             async with asyncio.timeout(CALL_S):
                 await self._prove(self._me, lost.raft, lost.cluster, lost.identity)

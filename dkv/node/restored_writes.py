@@ -25,9 +25,9 @@ class RestoredWrites:
         self._changes = 0
 
     def count(self) -> int:
-        """Return how many key changes clients have made since the restore.
+        """Return how many key changes clients have made since this node was restored from a backup.
 
-        Expiries are not counted. If any lock has been granted, the count is one higher.
+        Key expiries are not counted. All lock grants together count as one change.
         """
         for local in self._routing.local.values():
             if self._changes < COUNT_MAX:
@@ -46,8 +46,8 @@ class RestoredWrites:
     def _has_granted_lock(self) -> bool:
         """Return whether a lock has been granted since this node was restored from a backup.
 
-        The node writes its own row of the member list at its first start. So a fencing token above that row's revision
-        was granted after the restore.
+        Fencing tokens are on the same scale as revisions. At its first start after the restore, the node writes its own
+        entry in the member list. So a token above that entry's revision must have been granted later.
         """
         machine = self._routing.home.replica.machine
         row = machine.system.get(key_of(self._routing.me))

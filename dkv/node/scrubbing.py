@@ -98,7 +98,10 @@ class Scrubber:
 
 
 def _portion(sizes: Iterator[int]) -> int:
-    """Advance ``sizes`` by about ``PORTION_BYTES``. Returns the number of bytes read, which is 0 at the end."""
+    """Read about ``PORTION_BYTES`` more of a file, and return the number of bytes read, or 0 at its end.
+
+    ``sizes`` is an iterator that reads one piece of the file in each step, and yields that piece's size.
+    """
     total_bytes = 0
     for size_bytes in sizes:
         total_bytes += size_bytes

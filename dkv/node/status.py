@@ -141,7 +141,10 @@ class NodeOperations:
                 self._mended_at_s = datetime.fromisoformat(kept.at).timestamp()
 
     def delay_first_readiness(self) -> None:
-        """With ``--cluster-size``, keep this node, which has just joined, unready until the cluster can lose a host."""
+        """Make ``/readyz`` fail on this newly joined node until the cluster can survive the loss of one host.
+
+        This applies only if ``--cluster-size`` is set.
+        """
         config = self._config
         if config.cluster_size is not None:
             sharding = self._require_components().sharding
@@ -149,13 +152,14 @@ class NodeOperations:
             sharding.tasks.spawn(self._first_readiness.run())
 
     def mend(self, mending: Mending) -> None:
-        """Report from now on that this node has damaged data and is waiting to rejoin. ``open`` will never be
-        called.
+        """Report in the status from now on that this node has damaged data and is waiting to rejoin the cluster.
+
+        Such a node never builds its components, so ``open`` will not be called.
         """
         self._mending = mending
 
     def follow(self) -> None:
-        """Count and log changes of the leader. Called after each turn (one pass of the node's Raft work)."""
+        """Count and log changes of the leader. This is called after each iteration of the node's Raft loop."""
         leader = self._require_components().replica.leader
         if leader is not None and leader != self._leader:
             self._leader_changes += 1
@@ -204,7 +208,10 @@ class NodeOperations:
         return [view.address[0] for view in views if sighting(view) is not None]
 
     def hashkv(self) -> dict[str, Any]:
-        """Return each local replica's applied index and digest (state hash). At equal indexes, all digests match."""
+        """Return the applied log index and the state's hash (*digest*) for each replica on this node.
+
+        Replicas of the same Raft group must have the same hash when they are at the same index.
+        """
         components = self._require_components()
         return {
             "node": self._config.id,
@@ -411,10 +418,11 @@ class NodeOperations:
         }
 
     async def readiness(self, deadline: float) -> dict[str, str]:
-        """Run the checks of ``/readyz``, and return "ok" or the problem for each.
+        """Run the checks of ``/readyz``, and return a map from each check's name to "ok" or to the problem.
 
-        The checks cover those troubles (health problems) of ``/status`` that keep the node from serving, and a real
-        linearizable read. The checks ``replicas`` and ``redundancy`` appear only while they fail, after a start.
+        One check performs a real linearizable read. The others report the health problems that keep the node from
+        serving, which ``/status`` also lists. The checks ``replicas`` and ``redundancy`` apply only just after a start,
+        and are listed only while they fail.
         """
         if (obstacle := self._obstacle()) is not None:
             return {"started": obstacle.message}
@@ -440,10 +448,10 @@ class NodeOperations:
         return checks
 
     def check_groups(self) -> str:
-        """Run the check of ``/readyz?groups``: return "ok", or a message that names the groups with an unreachable
-        leader.
+        """Run the check of ``/readyz?groups``, which fails if this node cannot reach the leader of some Raft group.
 
-        A group that has no leader at all passes the check, because no other node could serve it either.
+        Returns "ok", or a message that names those groups. A group that has no leader at all passes the check, because
+        no other node could serve it either.
         """
         groups = [] if self._components is None else self._components.leadership.link_monitor.groups_behind_cuts()
         if not groups:
@@ -561,7 +569,10 @@ def _groups(components: Components) -> list[GroupFigures]:
 
 
 def _links_down(components: Components) -> dict[str, bool]:
-    """Map the name of each other voter to whether its link with this node is broken although that voter is running."""
+    """Return a map from each other voter's name to a flag for a broken link.
+
+    The flag is true if the voter is running, but its link with this node is down.
+    """
     replica = components.replica
     cut = {name_in(node) for node in components.leadership.link_monitor.cut}
     names = [name_in(node) for node in replica.voters if node != replica.me]
@@ -640,9 +651,10 @@ def _certificate(tls: Certificates | None) -> Certificate | None:
 
 
 def open_files() -> tuple[int, int]:
-    """Return a lower bound on the open file descriptors, and the count at which clients are refused (0: no limit).
+    """Return ``(open, limit)``: an estimate of the open file descriptors, and the number at which clients are refused.
 
-    A new descriptor gets the lowest free number, so all below it are in use. An exact count would take milliseconds.
+    A limit of 0 means that there is none. The estimate is the number of a newly opened descriptor. It is a lower bound,
+    because a new descriptor always gets the lowest free number. An exact count would take milliseconds.
     """
     most = descriptors_for_clients()
     try:

@@ -33,8 +33,8 @@ EXTEND_INTERVAL_S = 1.0
 EXTENSION_S: Final = 60
 """The number of seconds by which a starting node asks systemd to extend its startup timeout.
 
-It asks after each ``EXTEND_INTERVAL_S`` in which it has used CPU time, until it is ready. So a start that hangs on its
-disk still times out.
+The node repeats this request every ``EXTEND_INTERVAL_S`` until it is ready, but only if it has used CPU time in that
+interval. So a start that hangs while waiting for the disk still times out.
 """
 
 STOP_S: Final = 30
@@ -81,7 +81,7 @@ class ServiceManager:
             self._extender.start()
 
     def ready(self) -> None:
-        """Report that the start is over. Further calls have no effect."""
+        """Tell systemd that the node has finished starting. Further calls have no effect."""
         if not self._is_ready and not self._is_stopping:
             self._is_ready = True
             self._end_start()
@@ -104,7 +104,10 @@ class ServiceManager:
                 self._tell("READY=1")
 
     def stopping(self, delay_s: float = 0.0) -> None:
-        """Report that the process will end, after it has served for ``delay_s``. Further calls have no effect."""
+        """Tell systemd that the node is stopping. Further calls have no effect.
+
+        ``delay_s`` is how long the node will keep serving before it shuts down.
+        """
         if not self._is_stopping:
             self._is_stopping = True
             self._end_start()
@@ -133,9 +136,10 @@ class ServiceManager:
             self._socket.close()
 
     def _end_start(self) -> None:
-        """Stop the thread that extends systemd's startup timeout, and wait for it, which takes no noticeable time.
+        """Stop the thread that keeps asking systemd to extend the startup timeout.
 
-        This ensures that no extension request is sent after the next message.
+        This waits for the thread to end, which is almost instant. So none of its requests can arrive after a message
+        that the caller sends next, such as ``READY=1``.
         """
         self._start_is_over.set()
         if self._extender.is_alive():

@@ -13,7 +13,8 @@ from dkv.runtime.connection_errors import ConnectionErrors, is_broken_invariant,
 _SERVING: Final = ("aiohttp.", "asyncio.streams", "dkv.api.", "dkv.net.links", "dkv.net.shaped", "dkv.runtime.tls")
 """The name prefixes of the modules whose timers and tasks serve network connections.
 
-Their errors are recognized by module, because the event loop reports them without naming a transport.
+An unhandled exception from one of these modules is treated as an error of a single connection. The module's name is the
+only clue, because the event loop does not say which connection such an exception belongs to.
 """
 
 log = logging.getLogger(__name__)

@@ -14,20 +14,23 @@ PREFIX: Final = "DKV_"
 OF_OTHER_COMMANDS: Final = re.compile(
     r"DKV_(NODES|LOCK_NAME|LOCK_TOKEN|RUN_DIR|COMPILE|CHECKOUT|WHEEL|(HARNESS|BENCH)_\w+)"
 )
-"""The variables of the client's commands, the testbed and the build, which a node may inherit from the same shell."""
+"""Matches the ``DKV_`` environment variables that are meant for the client commands, the testbed or the build.
+
+A node may inherit them from the shell, and must not report them as misspelt settings.
+"""
 
 _OF_A_SERVICE: Final = re.compile(r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
 _SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://")
-"""Matches the value of the ``NAME_PORT`` variable that Kubernetes gives each pod for every service.
+"""Matches values such as ``tcp://10.0.0.1:80``, which Kubernetes puts into a ``NAME_PORT`` variable for every service.
 
-A service may be named ``dkv`` or ``dkv-client``, so its variables can look like dkv settings. ``_OF_A_SERVICE``
-recognizes most of them by name. ``NAME_PORT`` can be distinguished from a mistake such as ``DKV_REST_PORT=7400`` only
-by its value.
+If a service is named ``dkv`` or ``dkv-client``, its variables start with ``DKV_`` and look like misspelt settings.
+``_OF_A_SERVICE`` recognizes most of them by name. That does not work for ``NAME_PORT``: only the value distinguishes it
+from a user's mistake such as ``DKV_REST_PORT=7400``.
 """
 
 
 def misspelt(environ: Mapping[str, str]) -> list[str]:
-    """Return a warning for each unknown ``DKV_`` variable, which suggests the setting with the most similar name.
+    """Return a warning for each unknown ``DKV_`` variable. Each warning suggests the most similar setting name.
 
     The warnings omit the variables' values, because those may be secret.
     """

@@ -1,11 +1,13 @@
-"""Makes a single restored node refuse requests (*yield*) while another cluster serves the same data.
+"""Makes a node that was restored from a backup refuse requests (*yield*) while another cluster serves the same data.
 
-This module finds such clusters, and ``dkv.cluster.restores`` makes the decision.
+This applies while the restored node is the only member of its cluster. This module finds the other clusters, and
+``dkv.cluster.restores`` makes the decision. Two kinds of cluster matter:
 
-The original cluster, from which the backup was taken, counts only if this node's ``--join`` names one of its nodes.
-Mere contact is not enough, because that cluster also contacts this node on its own if this node has a member's address.
-Once this node yields to the original cluster, all nodes of that cluster count. Another cluster that was restored from
-the same original counts if either its node or this node has a ``--join``.
+- The original cluster, from which the backup was taken. The node yields to it only if the node's ``--join`` names one
+  of that cluster's nodes. Being contacted by that cluster is not enough, because it contacts any process at a member's
+  address. Once the node yields, it keeps doing so for any node of that cluster.
+- Another cluster that was restored from the same original. It is considered if either its node or this node was started
+  with ``--join``.
 
 Invariant: gossip only supplies the addresses to ask. The other cluster must prove its id and its knowledge of this
 node's secret by a handshake.
@@ -46,10 +48,10 @@ CONTACT_INTERVAL_S: Final = 2.0
 
 GOSSIP_S: Final = 0.1
 FIRST_CHECK_S: Final = 2.0
-"""How long a restored node waits, before it serves, for answers from other clusters that may hold the same data.
+"""How long a node that was restored from a backup delays serving, to hear from other clusters with the same data.
 
-It first gives gossip ``GOSSIP_S`` to find such clusters. So on a local network, a node that must refuse requests rarely
-accepts a write first. It does not wait for nodes that gossip has not reached.
+Before this, it gives gossip ``GOSSIP_S`` to discover such clusters. It waits only for the nodes that gossip has found.
+On a local network this is nearly always enough to detect another cluster before the node accepts its first write.
 """
 
 ASKED_MAX: Final = 16
@@ -95,9 +97,10 @@ class Yielding:
         self._writes = RestoredWrites(components.sharding.routing)
         self._targets: dict[Address, list[GossipAddress]] = {}
         self._related: dict[str, Sighting] = {}
-        """The nodes seen in gossip whose cluster may hold the same data as this restored node, by REST address.
+        """The nodes of other clusters that may hold the same data as this restored node, by REST address.
 
-        They are remembered here because gossip pauses if the original cluster has a node with this node's name.
+        They were seen in gossip, but are stored here because gossip may stop. It does so if the cluster from which the
+        backup was taken still has a node with this node's name.
         """
         self._proven: set[tuple[str, str, str]] = set()
         self._reminders = Reminders()
@@ -126,7 +129,7 @@ class Yielding:
                 self._on_change("")
 
     async def _wait_loaded(self) -> None:
-        """Wait until the Raft logs are applied, because the clients' writes since the restore can only be counted then.
+        """Wait until this node has applied its Raft logs. Only then can it count the writes made since it was restored.
 
         The wait also ends if the disk is full, since the logs may then never be applied.
         """
@@ -214,10 +217,11 @@ class Yielding:
         return Rival(node.cluster, status.phase != "starting", status.restore)
 
     def _cluster_at(self, node: Sighting, status: _Status | None) -> str | None:
-        """Return the cluster id of the process at the address of ``node``: "" if it has no data, and None if unknown.
+        """Return the cluster id of the process that now runs at the address of ``node``.
 
-        The ``/status`` of a starting node names no cluster, both when the node is empty and when it is still loading
-        its data. In that case the cluster id is taken from gossip.
+        Returns "" if that process has no data, and None if its cluster is unknown. ``status`` is its answer to
+        ``/status``. While a node is starting, that answer has no cluster id, even if the node has data. The id is then
+        taken from gossip.
         """
         if status is None:
             return None

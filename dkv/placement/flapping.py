@@ -14,9 +14,10 @@ The time starts at ``HOLD_S``, and doubles with each further fault.
 """
 
 FORGET_S: Final = 120.0
-"""A node's past faults are forgotten this long after it has become eligible for leaderships again.
+"""How long a node's earlier faults are remembered, counted from when it may be made a leader again.
 
-A fault that recurs less often than this costs only a few seconds of errors in several minutes.
+A new fault within this time doubles the period for which the node is kept from leading. Faults that are further apart
+need no such penalty, because they cause only a few seconds of errors every several minutes.
 """
 
 
@@ -28,10 +29,11 @@ class _History:
 
 
 class FlapDamper:
-    """Tracks the nodes' recent faults of one kind (broken links, outages or slowness), to avoid flapping nodes.
+    """Tracks which nodes have had a fault recently, so that unreliable (*flapping*) nodes are not made leaders.
 
-    After a fault a node is *held*: it is given no leaderships for a while. With ``excuses_first``, a node's first fault
-    does not cause a hold. ``forget_s`` overrides ``FORGET_S``.
+    Each instance tracks one kind of fault: broken links, outages or slowness. After a fault a node is *held*, which
+    means that it is given no leaderships for a while. With ``excuses_first``, a node is held only from its second fault
+    on. ``forget_s`` overrides ``FORGET_S``.
     """
 
     def __init__(self, *, excuses_first: bool, forget_s: float = FORGET_S) -> None:
@@ -40,7 +42,7 @@ class FlapDamper:
         self._histories: dict[str, _History] = {}
 
     def observe(self, faulty: Collection[str], now: float) -> None:
-        """Record which nodes have the fault now."""
+        """Record that the nodes in ``faulty`` currently have a fault, and that all other nodes do not."""
         for node, history in list(self._histories.items()):
             if now - history.faulty_at >= history.hold_s + self._forget_s:
                 del self._histories[node]

@@ -16,9 +16,10 @@ BY_HAND: Final = "an operator asked for it"
 
 
 class SettingsOrder(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change of the sharding settings. A setting that is left out stays as it is.
+    """An operator's request to change the sharding settings. A setting that is left out keeps its value.
 
-    ``groups`` 0 means 6 groups, or 12 beyond six nodes. "per-node" means one group for each node.
+    ``groups`` is the number of Raft groups. 0 selects the default: 6 groups, or 12 if the cluster has more than six
+    nodes. "per-node" means one group for each node.
     """
 
     groups: Annotated[int, msgspec.Meta(ge=0, le=GROUPS_MAX)] | Literal["per-node"] | None = None
@@ -77,7 +78,7 @@ def check(table: Table, order: MoveOrder) -> None:
 
 
 def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:
-    """Return the ``Shift`` for an order to move a replica or a leadership.
+    """Convert an operator's request to move a replica or a leadership into a ``Shift``, which names the two nodes.
 
     Raises ``BadRequest`` for an unknown node, and ``MembershipRefused`` if the move is not possible now.
     """

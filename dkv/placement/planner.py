@@ -1,10 +1,12 @@
 """Computes the next placement table from the current one and the cluster's status (the argument ``picture``).
 
-The balancer calls this module on the leader of the home group (group 1).
+The balancer calls this module on the leader of the home group (group 1). Invariants:
 
-Invariants: there is only one move of slots at a time, and only one change of replicas per group. A node that is removed
-from a group stays in the table until two things have happened. The group's leader has seen the table with that change,
-and it has reported a committed set of voters without the node.
+- Only one move of slots (hash classes of keys) runs at a time.
+- Each Raft group has only one change of replicas at a time.
+- A node that is being removed from a group stays in the table until the group's leader confirms the removal. To do so,
+  the leader must have seen the table that orders the removal, and must report a committed set of voters without that
+  node.
 """
 
 from __future__ import annotations
@@ -21,12 +23,17 @@ from dkv.placement.table import Decision, Move, Placement, Table
 from dkv.slots import HOME
 
 DECISIONS_MAX: Final = 16
-"""How many decisions the table keeps for operators. The log of the home group's leader has all of them."""
+"""How many recent planner decisions the placement table keeps for operators to read.
+
+Older decisions are only in the log output of the node that made them, the leader of Raft group 1.
+"""
 
 
 class Plan(NamedTuple):
-    """The planner's result. If ``table`` differs from the current table, the caller writes it with the next version.
-    The caller then carries out the ``transfer`` of a leadership, if there is one.
+    """The planner's result: the next placement ``table``, and possibly a leadership ``transfer``.
+
+    If the table has changed, the caller stores it under the next version number. The caller then carries out the
+    transfer.
     """
 
     table: Table
@@ -38,8 +45,9 @@ def plan(
 ) -> Plan:
     """Plan the next step: record finished changes, create and repair groups, and balance replicas, slots and leaders.
 
-    ``picture`` is the cluster's current status. ``minds_load`` says whether to look for heavily loaded slots this time.
-    ``moves`` says whether slots may be moved now, and ``may_transfer`` whether leaderships may be transferred now.
+    ``picture`` is the cluster's current status. With ``minds_load``, the planner also looks for slots (hash classes of
+    keys) that get too many requests. ``moves`` allows it to move slots, and ``may_transfer`` allows it to transfer
+    leaderships.
     """
     was_moving = table.move is not None or not moves  # Leave a gap between two moves, in which prefixes can be deleted.
     table = _with_new_groups(_observe(table, picture), picture)

@@ -1,8 +1,10 @@
 """Chooses which nodes hold and lead each Raft group. It gives the planner the next step towards a balanced cluster.
 
-Replicas are moved for balance only if one node has at least two more than another. So a node that joins gets its share,
-and nothing else moves. The home group (group 1) is not balanced, because every node votes in it. Its leader is chosen
-by Raft or by an operator, and is changed here only if that leader has a broken link.
+To balance the cluster, a replica is moved only if one node has at least two more replicas than another. So when a node
+joins, replicas move to that node until it has its share, and no others move.
+
+The home group (group 1) is not balanced, because every node votes in it. Its leader is chosen by Raft or by an
+operator, and is changed here only if that leader has a broken link.
 """
 
 from __future__ import annotations
@@ -21,9 +23,9 @@ CUT_LEADER: Final = "a link between its leader and another node is down"
 
 
 class Shift(NamedTuple):
-    """The move of a replica or the leadership of ``group`` from one node to another.
+    """A move of one replica of the Raft group ``group``, or of its leadership, from node ``source`` to node ``target``.
 
-    Without a ``source`` a replica is only added, and without a ``target`` only removed.
+    If ``source`` is None, a replica is added. If ``target`` is None, a replica is removed.
     """
 
     group: int
@@ -33,7 +35,9 @@ class Shift(NamedTuple):
 
 
 def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
-    """Choose the nodes of a new group, preferring different zones first, and then the nodes with the fewest
+    """Choose the nodes for a new Raft group.
+
+    The first priority is to spread them over different zones. The second is to use the nodes that have the fewest
     replicas.
     """
     chosen: list[str] = []
@@ -43,10 +47,10 @@ def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
 
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
-    """Return the next replica move that the group needs to have the configured number of live replicas, or None.
+    """Return the next replica change that brings the group towards its configured number of live replicas, or None.
 
-    A replica that is needed for the group's majority is never removed. Such a change could not finish, and would block
-    all other changes.
+    A replica is never removed if the group needs it for a majority. Such a removal could not be committed, and would
+    block all other changes.
     """
     replicas = table.groups[group].replicas
     wanted = table.settings.replicas
@@ -96,9 +100,12 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
     def cost(shift: Shift) -> tuple[bool, bool, int]:
         """Return a sort key for candidate replica moves. Moves with a lower key are preferred.
 
-        Moves in the most recently changed group come last, because an operator may have made that change. Moves of a
-        leader's replica come next to last. Among the rest, the group whose leader leads the most groups comes first, so
-        that the new replica can take over one of that node's leaderships.
+        The criteria, from the most to the least important:
+
+        - Avoid the group that was changed most recently, because an operator may have made that change.
+        - Avoid moving the replica that is the group's leader.
+        - Prefer the group whose leader leads the most groups. The new replica can then take over one of that node's
+          leaderships.
         """
         leader = picture.groups[shift.group].leader
         return table.groups[shift.group].version == last, shift.source == leader, -led[leader]
@@ -110,10 +117,10 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
 
 
 def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence[Shift]) -> Shift | None:
-    """Return a move that gives an additional replica to a node that leads too few groups, or None.
+    """Return a replica move that enables a node with too few leaderships to lead another group, or None.
 
-    This is needed when leadership transfers alone cannot balance the leaderships. The replica is taken from a node that
-    has more replicas, so the replica counts stay balanced.
+    A node can only lead groups of which it has a replica, so leadership transfers alone cannot always balance the
+    leaders. The replica is taken from a node that has more replicas, so the replica counts stay balanced.
     """
     led = _led_counts(table, picture)
     held = _replica_counts(table, picture)
@@ -129,7 +136,11 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
 
 
 def due_transfer(table: Table, picture: ClusterReport) -> Shift | None:
-    """Return a leadership transfer that is due, or None. Urgent ones come before those that even out the counts."""
+    """Return the next leadership transfer to make, or None.
+
+    Urgent transfers (see ``urgent_transfer``) come first. Other transfers balance the number of groups that each node
+    leads.
+    """
     if urgent := urgent_transfer(table, picture):
         return urgent
     if not table.settings.balance:
@@ -145,10 +156,11 @@ def due_transfer(table: Table, picture: ClusterReport) -> Shift | None:
 def urgent_transfer(table: Table, picture: ClusterReport) -> Shift | None:
     """Return a leadership transfer away from a node that is leaving, is low on disk space or has a broken link.
 
-    Returns None if no transfer is needed. For broken links, the new leader must have fewer of them than the old one, so
-    that the transfers cannot go on forever. The home group (group 1) is handled first, because its leader cannot send
-    orders across a broken link. If balancing is turned off, broken links cause no transfer, because the operator then
-    chooses the leaders.
+    Returns None if no transfer is needed. The home group (group 1) is considered first, because its leader sends out
+    the planner's orders, and cannot do so across a broken link.
+
+    A broken link causes a transfer only to a node with fewer broken links, so that transfers cannot go on forever. It
+    causes none if balancing is turned off, because the operator then chooses the leaders.
     """
     led = _led_counts(table, picture)
     for group in sorted(picture.groups.keys() & table.groups.keys()):
@@ -171,10 +183,11 @@ def _heirs(table: Table, picture: ClusterReport, group: int) -> list[str]:
 
 
 def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:
-    """Return a move that reduces the imbalance of ``count`` (replicas or leaderships per node), or None.
+    """Return one of the moves in ``shifts`` that helps to balance ``count`` over the nodes, or None.
 
-    It searches ``shifts`` for the shortest chain of moves from one node to a node whose count is at least two lower,
-    and returns the last move of that chain. A chain is needed when no single move connects the two nodes.
+    ``count(node)`` is a node's number of replicas or leaderships. The goal is to move one unit from a node to another
+    whose count is at least two lower. If no single move connects those nodes, a chain such as A to B, then B to C is
+    needed. The function finds the shortest chain, and returns its last move.
     """
     for most in sorted({count(node) for node in nodes}, reverse=True):
         reached = {node for node in nodes if count(node) == most}
@@ -187,8 +200,9 @@ def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts
 
 
 def _led_counts(table: Table, picture: ClusterReport) -> Counter[str]:
-    """Count the Raft groups that each node leads. Groups that are not meant to own slots are omitted, as they
-    are idle.
+    """Count the Raft groups that each node leads.
+
+    Surplus groups that are not assigned any keys are not counted, because they cause no load.
     """
     idle = table.groups.keys() - table.sharing(picture.size)
     return Counter(report.leader for group, report in picture.groups.items() if group not in idle)

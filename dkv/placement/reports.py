@@ -15,8 +15,9 @@ from dkv.placement.successor import Candidate
 from dkv.slots import SLOTS
 
 SILENT_S: Final = 2.0
-"""A node that has not reported for this long is given no new replicas or leaderships. The limit lets a busy node miss a
-round or two.
+"""A node that has sent the planner no status report for this long is given no new replicas or leaderships.
+
+The time is long enough for a busy node to miss one or two rounds of reports.
 """
 ABSENT_S: Final = 1.0
 """A node that fails to report for this long counts as having had an outage.
@@ -24,14 +25,15 @@ ABSENT_S: Final = 1.0
 This is about the time after which an unreachable node loses its leaderships.
 """
 UNAVAILABLE_S: Final = 10.0
-"""A group stops trying to add a replica on a node that has been down or unable to serve for this long.
+"""How long a node may be down or unable to serve before a Raft group gives up adding a replica on it.
 
-The time is longer than a restart takes. A group changes only one replica at a time, so waiting longer could block other
-nodes.
+The time is longer than a restart takes. It should not be much longer, because a group changes only one replica at a
+time, so its other changes have to wait.
 """
 DRAIN_S: Final = 60.0
-"""A node counts as leaving for this long after its removal was last asked for. After that it is given its share of
-replicas again.
+"""How long a node counts as leaving the cluster after the latest request to remove it.
+
+If no new request comes within this time, the node is given its share of replicas again.
 """
 
 
@@ -59,13 +61,14 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on itself and on the Raft ``groups`` that it leads.
 
     - ``is_fit``: the node has free disk space, and is neither stopping nor leaving.
-    - ``load``: the requests per second that it serves, by slot.
-    - ``is_slow``: it is, or recently was, so slow that it should get no leadership (``dkv.leadership.slowness``).
-    - ``unreached``: the voters to which its connection is down, whether or not they are running.
-    - ``cut``: the running voters to which its link is down in either direction (see the module ``cuts``).
-    - ``new_replicas``: for each group to which it is being added, its last log index and the bytes received of a
-      partial snapshot.
-    - ``had_cut_link``: one of its links was down recently, and may be flapping.
+    - ``load``: the requests per second that the node serves, by slot (hash class of keys).
+    - ``is_slow``: the node is, or recently was, too slow to be made a leader (``dkv.leadership.slowness``).
+    - ``unreached``: the voters to which the node's connection is down, whether or not they are running.
+    - ``cut``: the voters that are running, but whose link with the node is down in either direction (see the module
+      ``cuts``).
+    - ``new_replicas``: the node's progress in each group that it is joining, as its last log index and the snapshot
+      bytes received so far.
+    - ``had_cut_link``: one of the node's links was down recently, and so may fail again.
     """
 
     zone: str
@@ -91,7 +94,7 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     able: Sequence[str]
     groups: Mapping[int, GroupReport]
     late: Collection[str] = ()
-    """The nodes that did not report in this round, but reported being able to serve less than ``SILENT_S`` ago."""
+    """The nodes that missed the current round of status reports, but were healthy less than ``SILENT_S`` ago."""
     unavailable: Collection[str] = ()
     """The nodes that have been down, or out of disk space, stopping or leaving, for at least ``UNAVAILABLE_S``."""
     failed: Collection[str] = ()
@@ -101,14 +104,21 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     cuts: Collection[frozenset[str]] = ()
     """The pairs of running members between which the link is down."""
     unstable: Collection[str] = ()
-    """The nodes that have lately had a cut link or several outages (``flapping``). They are treated like slow ones."""
+    """The nodes that have recently had a broken link or several outages (see ``flapping``).
+
+    Like slow nodes, they keep their replicas but are given no additional leaderships.
+    """
     zones: Mapping[str, str] = msgspec.field(default_factory=dict)
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
 
     @property
     def size(self) -> int:
-        """The number of nodes. A node that is being replaced by a new identity with the same name counts once."""
+        """The number of nodes in the cluster, counted by name.
+
+        A node that has lost its data rejoins with a new identity, and both identities are members for a while. They
+        count as one node.
+        """
         return len({node.partition(".")[0] for node in self.members})
 
     def zone(self, node: str) -> str:
@@ -128,8 +138,9 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
         return node in self.slow or node in self.unstable or self.cut_count(node) > 0
 
     def candidate(self, node: str) -> Candidate:
-        """Return the ``Candidate`` by which ``node`` is ranked as a next leader. It must be in ``able`` and
-        caught up.
+        """Return the facts by which ``node`` is ranked as a possible next leader.
+
+        The node must be healthy (listed in ``able``), and must have caught up with the current leader.
         """
         is_steady = node not in self.slow and node not in self.unstable
         return Candidate(node, has_answered=node not in self.late, cut_links=self.cut_count(node), is_steady=is_steady)
@@ -154,15 +165,18 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_calm(self) -> bool:
-        """Whether every member's status is settled: it is healthy (``able``), has failed, or is leaving.
+        """Whether each member is clearly healthy (``able``), failed or leaving.
 
-        If not, some member is unavailable right now, but may be back in a moment.
+        This is false while some member is unavailable but may be back in a moment.
         """
         return all(node in self.able or node in self.failed or node in self.leaving for node in self.members)
 
 
 def newest(reports: Collection[NodeReport]) -> dict[int, GroupReport]:
-    """Return one report per group. If two nodes claim to lead a group, that of the higher term counts."""
+    """Collect the leaders' reports on their Raft groups from the nodes' ``reports``, and return them by group.
+
+    If two nodes claim to lead the same group, the report with the higher Raft term is used.
+    """
     pairs = [pair for report in reports for pair in report.groups.items()]
     return dict(sorted(pairs, key=lambda pair: (pair[0], pair[1].term)))
 

@@ -1,4 +1,7 @@
-"""Chooses which slots (hash classes of keys) move to which group: to even out their numbers first, then their load."""
+"""Chooses which slots (hash classes of keys) move to which Raft group.
+
+The first goal is that all groups have equally many slots. The second is to balance the request load.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ HOT_RATE_MIN: Final = 200.0
 the differences are mostly chance.
 """
 HOT_EXCESS: Final = 1.2
-"""A node is *hot* if the load of the groups that it leads is at least this multiple of the mean."""
+"""A node counts as overloaded (*hot*) if its load is at least this many times the mean load.
+
+A node's load is the request rate of the Raft groups that it leads.
+"""
 HOT_GAIN_MIN: Final = 0.05
 """The minimum fraction of an overloaded node's load that a slot move must remove.
 
@@ -30,17 +36,17 @@ WARM_EXCESS: Final = 1.3
 CHANCE_RATE: Final = 3.0
 """The margin, in requests per second, that keeps random variation from making a slot count as busy (*warm*).
 
-A slot is warm if its load is at least ``WARM_EXCESS`` * the mean + ``CHANCE_RATE``. Only warm slots are moved to
-balance load. A node that leads one group more than the others always counts as overloaded. Without this rule it would
-keep trading slots whose loads differ only by chance.
+A slot is a hash class of keys. It is warm if its load is at least ``WARM_EXCESS * mean + CHANCE_RATE``, and only warm
+slots are moved to balance load. This matters for a node that leads one group more than the others, and so always counts
+as overloaded. Without the threshold, its slots would be swapped endlessly for others whose load differs only by chance.
 """
 
 
 def move_of(table: Table, picture: ClusterReport, slots: Sequence[int], target: int, reason: str) -> Move:
-    """Build a move of some of ``slots`` to the group ``target``.
+    """Build a move of some of ``slots`` (hash classes of keys) to the Raft group ``target``.
 
-    The move contains the first slot. It also contains as many of the other slots as are in the same source group and
-    fit within ``MOVE_KEYS_MAX`` keys.
+    The first slot is always included. Further slots are added if they belong to the same source group, as long as the
+    move stays within ``MOVE_KEYS_MAX`` keys.
     """
     source = table.slots[slots[0]]
     keys = picture.groups[source].keys if source in picture.groups else 0

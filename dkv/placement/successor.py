@@ -1,8 +1,7 @@
-"""The rule that chooses a leader's successor, whatever the reason for the transfer. It does no I/O.
+"""The rule that chooses the next leader in a leadership transfer, whatever the reason for it. Does no I/O.
 
 The rule ranks the candidates but rejects none. So a leader that must step down finds a successor even if all followers
-have problems. A caller that would rather keep the leadership than give it to a certain node must leave that node out of
-the candidates.
+have problems. To rule a node out, the caller must omit it from the candidates.
 """
 
 from __future__ import annotations
@@ -33,7 +32,10 @@ class Candidate(NamedTuple):
 
 
 def best_successor(candidates: Iterable[Candidate]) -> str | None:
-    """Return the best candidate, or None if there is none. Among equals the first wins, so pass the preferred first."""
+    """Return the node that is best suited as the next leader, or None if there are no candidates.
+
+    A tie goes to the earlier candidate, so list them in order of preference.
+    """
     best = max(candidates, key=_merit, default=None)
     return None if best is None else best.node
 

@@ -16,11 +16,16 @@ from dkv.slots import HOME, SLOTS
 KEY: Final = "\0shard/table"
 AUTO: Final = 0
 PER_NODE: Final = "per-node"
-"""The setting for one group per node. Versions before 0.7 cannot read a table that has it."""
+"""The value of the ``groups`` setting that requests one Raft group per node.
+
+dkv versions before 0.7 cannot read a placement table with this value.
+"""
 Groups = int | Literal["per-node"]
 GROUPS_MAX: Final = 64
-"""The most groups in a cluster. Each has its own heartbeats, history and idempotency ids, and should own several
-slots.
+"""The maximum number of Raft groups in a cluster.
+
+Each group adds its own heartbeats, change history and idempotency table. Each should also own several slots (hash
+classes of keys), of which there is a fixed number.
 """
 REPLICAS: Final = 5
 REPLICAS_MAX: Final = 9
@@ -31,7 +36,10 @@ REPLICAS_MAX: Final = 9
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """The operator's sharding settings. With ``balance`` off, lost replicas are replaced but nothing is evened out."""
+    """The operator's sharding settings.
+
+    If ``balance`` is false, lost replicas are still replaced, but nothing is moved just to balance the nodes.
+    """
 
     groups: Groups = 1
     replicas: int = REPLICAS
@@ -44,13 +52,14 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """The nodes of one group, by identity.
+    """The nodes that hold one Raft group, given as node identities.
 
-    ``founders``: the voters with which every log of the group begins.
-    ``replicas``: the nodes that are to vote. ``adding``: those of them that are still being added.
-    ``removing``: the nodes that keep their replica open until they have lost their vote.
-    ``version``: the version of the table that last changed these nodes or ordered a leadership transfer.
-    ``leader``: the node that was last seen leading.
+    - ``founders``: the group's initial voters. Every replica's log starts with this configuration.
+    - ``replicas``: the nodes that should be voters.
+    - ``adding``: those ``replicas`` that are still being added.
+    - ``removing``: the nodes that are being removed. They keep their replica open until they are no longer voters.
+    - ``version``: the version of the placement table that last changed these nodes or ordered a leadership transfer.
+    - ``leader``: the node that was last seen leading.
     """
 
     founders: tuple[str, ...]
@@ -78,8 +87,10 @@ class Placement(msgspec.Struct, frozen=True):
 
 
 class Move(msgspec.Struct, frozen=True):
-    """A move of slots from one group to another. ``epoch`` numbers the cluster's moves. A move stays in the table until
-    the source has dropped its rows.
+    """A move of slots (hash classes of keys) from one Raft group to another.
+
+    ``epoch`` is the move's serial number in the cluster. The move stays in the placement table until the source group
+    has deleted the moved rows.
     """
 
     epoch: int
@@ -98,11 +109,13 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Table(msgspec.Struct, frozen=True):
-    """The placement table: which Raft group owns each slot, and which nodes hold each group.
+    """The placement table: which Raft group owns each slot (hash class of keys), and which nodes hold each group.
 
     Version 0 means that the cluster is not sharded. ``slots`` holds the group of each slot. ``epochs`` holds, for each
-    slot, the number of the move that brought it to its group. ``settled_for`` lists the cluster's members at the time
-    when the planner found nothing left to do. It is empty while the planner has work.
+    slot, the serial number of the move that brought it to that group.
+
+    ``settled_for`` is empty while the planner has work to do. When the planner has finished, it stores the cluster's
+    current members there.
     """
 
     groups: dict[int, Placement]
@@ -118,16 +131,18 @@ class Table(msgspec.Struct, frozen=True):
         return [slot for slot, owner in enumerate(self.slots) if owner == group]
 
     def sharing(self, nodes: int) -> list[int]:
-        """Return the groups that are to share the slots.
+        """Return the Raft groups among which the slots (hash classes of keys) should be divided, given the node count.
 
-        Groups cannot be merged. So if a cluster with one group per node shrinks, the surplus groups remain, but get no
-        slots.
+        This is normally all groups. But if a cluster with one group per node shrinks, it has surplus groups, because
+        groups cannot be merged. Those groups remain, but get no slots.
         """
         count = self.settings.groups_for(nodes) if self.settings.groups == PER_NODE else len(self.groups)
         return sorted(self.groups)[:count]
 
     def owners(self) -> list[int]:
-        """Return the groups that have slots, and the two groups of the current move."""
+        """Return the Raft groups that own slots (hash classes of keys), plus the source and target of a running slot
+        move.
+        """
         return sorted({*self.slots, *(() if self.move is None else (self.move.source, self.move.target))})
 
 

@@ -1,5 +1,6 @@
-"""Addresses as ``host:port``, names in ``Host``, and the origins of web pages. Settings, links and the HTTP server
-parse them here.
+"""Parses ``host:port`` addresses, the names in HTTP ``Host`` headers, and the origins of web pages.
+
+It is shared by the settings, the peer links and the HTTP server.
 """
 
 from __future__ import annotations
@@ -39,15 +40,16 @@ def is_wildcard(host: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach ``host``, as far as one can tell without looking it up."""
+    """Return whether ``host`` is ``localhost`` or a loopback IP address. Host names are not resolved."""
     return host.lower() == "localhost" if (ip := _ip(host)) is None else ip.is_loopback
 
 
 def loopback_source(host: str) -> tuple[str, int] | None:
-    """Return the source address for connections of a node that listens on ``host``, or None to let the system choose.
+    """Return the source address for the outgoing connections of a node that listens on ``host``, or None.
 
-    A node with its own loopback address, such as 127.0.0.2, also connects from it, so that firewall rules can tell the
-    nodes of one machine apart. On real networks, routing chooses better.
+    A node that listens on a loopback address of its own, such as 127.0.0.2, also connects from that address. Firewall
+    rules can then tell the nodes on one machine apart. For any other host the result is None, which leaves the choice
+    to the operating system's routing.
     """
     try:
         own = ipaddress.IPv4Address(host)

@@ -16,7 +16,10 @@ from dkv.errors import BadRequest, Forbidden
 ROW_PREFIX: Final = "\0token/"
 """The key prefix of the system rows (dkv's own keys in the replicated state) that hold tokens."""
 KEEPS_TOKEN: Final = "X-DKV-Keeps-Token"
-"""A client sends this header to say that it resends its token when it follows a redirect. Most HTTP clients do not."""
+"""The request header by which a client declares that it resends its access token when it follows a redirect.
+
+Most HTTP clients drop the token on a redirect.
+"""
 
 ROOT_CHARS_MIN: Final = 16
 ROOT_CHARS_MAX: Final = 1024
@@ -26,7 +29,10 @@ ROOT_CHARS_MAX: Final = 1024
 """
 
 PREFIXES_MAX: Final = 256
-"""The most prefixes of one token, because each key of a request is compared with all of them."""
+"""The maximum number of key prefixes in the rights of one access token.
+
+The number is limited because each key of a request is compared with all of them.
+"""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,127}")
 _ROOT: Final = re.compile(rf"[!-~]{{{ROOT_CHARS_MIN},{ROOT_CHARS_MAX}}}")
@@ -44,8 +50,9 @@ class Rights(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TokenRow(msgspec.Struct, frozen=True):
-    """The value of a token's system row. It is stored as JSON text, because nodes of every version can store text
-    values.
+    """The stored form of an access token, which is the value of one of dkv's internal keys.
+
+    It is stored as JSON text, because text is the only type of value that all dkv versions support.
     """
 
     sha256: str
@@ -64,7 +71,10 @@ class Grant:
         self.readable = (*self.writable, *rights.read)
 
     def check_read(self, keys: Iterable[str]) -> None:
-        """Raise ``Forbidden`` unless all keys are readable. A prefix may be passed as a key, to check all under it."""
+        """Raise ``Forbidden`` unless this token may read all of ``keys``.
+
+        An item may also be a key prefix. The token must then be allowed to read every key with that prefix.
+        """
         for key in keys:
             if not key.startswith(self.readable):
                 raise self._forbidden("read", key, self.readable)
@@ -85,9 +95,9 @@ class Grant:
 
 ROOT: Final = Grant("root", Rights(admin=True))
 ANYBODY: Final = Grant("anonymous", Rights(admin=True))
-"""The rights (full access) of a request that needs no token."""
+"""Full access rights, which are given to a request that does not need an access token."""
 NOBODY: Final = Grant("nobody", Rights())
-"""The rights (none) of a request whose token has not been checked yet."""
+"""Empty access rights, which a request has until its access token has been checked."""
 
 
 def new_token() -> str:
@@ -118,7 +128,10 @@ def tokens_in(content: bytes) -> list[str]:
 
 
 def first_token_in(content: bytes) -> str:
-    """Return the token that a client sends: the file's first, or "". A file has several while tokens are rotated."""
+    """Return the first access token in the contents of a token file, or "" if there is none.
+
+    This is the token that a client sends. The file has several tokens while they are being rotated.
+    """
     return next(iter(tokens_in(content)), "")
 
 

@@ -1,7 +1,7 @@
-"""Leaders' reports on followers that are catching up, and a deadline that moves while they make progress.
+"""Leaders' reports on followers that are catching up, and a deadline that is extended while they make progress.
 
-A join or a leave copies an amount of data that is not known in advance, so no fixed timeout is suitable. Instead,
-commands keep waiting as long as the data left to copy (the *backlog*) shrinks. This module does no I/O.
+Adding or removing a node copies an amount of data that is not known in advance, so no fixed timeout is suitable.
+Instead, commands keep waiting as long as the data left to copy (the *backlog*) shrinks. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ _MIB = 1024 * 1024
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """An element of ``backlogs`` in ``GET /status``: what ``node`` still needs from the ``leader`` of ``group``."""
+    """The amount of data that the follower ``node`` still has to receive from the ``leader`` of the Raft ``group``.
+
+    ``GET /status`` lists these objects under ``backlogs``.
+    """
 
     node: str
     group: int
@@ -24,11 +27,11 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class ProgressDeadline:
-    """A deadline that is ``timeout_s`` after the last progress of followers that are catching up.
+    """A deadline for followers to catch up, which is extended to ``timeout_s`` from now whenever they make progress.
 
-    With ``is_fixed`` it is ``timeout_s`` after the start instead. Progress means that a new transfer to a follower has
-    begun, or that a transfer has less data left than ever before. So a follower that falls further behind, or keeps
-    starting over, does not extend the deadline.
+    Progress means that a new transfer to a follower has begun, or that a transfer has less data left than ever before.
+    So a follower that falls further behind, or keeps starting over, does not extend the deadline. With ``is_fixed``,
+    the deadline is never extended.
     """
 
     def __init__(self, timeout_s: float, now: float, *, is_fixed: bool = False) -> None:
@@ -56,7 +59,10 @@ class ProgressDeadline:
         )
 
     def _record(self, backlog: Backlog, now: float) -> int:
-        """Extend the deadline if ``backlog`` shows progress. Return the largest size that it has had."""
+        """Extend the deadline if this transfer to a follower has made progress.
+
+        Returns the largest number of remaining bytes seen so far for the transfer, which serves as its total size.
+        """
         transfer = msgspec.structs.replace(backlog, remaining_bytes=0)
         if transfer not in self._least_bytes or backlog.remaining_bytes < self._least_bytes[transfer]:
             self._least_bytes[transfer] = backlog.remaining_bytes

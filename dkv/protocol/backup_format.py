@@ -35,7 +35,10 @@ CHUNK_BYTES: Final = 512 * 1024
 """How much of a backup is in memory at a time. Encrypting one chunk for TLS blocks the event loop for under 1 ms."""
 
 PREPARE_S_MAX: Final = 600.0
-"""How long a node may take to write a checkpoint before it starts sending the backup. A million keys take seconds."""
+"""The maximum time that a node may take to prepare a backup, before it sends the first byte.
+
+The preparation consists of writing a checkpoint, which takes seconds for a million keys.
+"""
 
 _PROLOGUE: Final = struct.Struct("<8sII")
 _CRC: Final = struct.Struct("<I")
@@ -44,7 +47,10 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=2**47)]
 
 
 class BadBackup(Exception):
-    """The bytes are not a complete backup that this version can read. The message is a clause that begins with "it"."""
+    """The data is not a complete backup that this dkv version can read.
+
+    The message is meant to be embedded in a longer sentence, and begins with "it", as in "it is damaged: ...".
+    """
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -134,7 +140,10 @@ class Reader:
         self.size_bytes = self._digest_at + self._digest.digest_size
 
     def body(self, progress: Callable[[int, int], None]) -> Iterator[bytes]:
-        """Yield the body in chunks. They are verified only once the iterator has ended without an error."""
+        """Yield the body of the backup in chunks.
+
+        The checksum is at the end, so the chunks must not be trusted until the iterator has finished without an error.
+        """
         read = self._read
         digest = self._digest
         done = self.body_at
@@ -153,7 +162,7 @@ class Reader:
             raise BadBackup(f"it is damaged: it continues after its {total:,} bytes")
 
     def check(self, progress: Callable[[int, int], None] = lambda done, total: None) -> Checked:
-        """Read and verify the rest, without keeping it."""
+        """Read and verify the remainder of the backup, discarding the data, and return the backup's description."""
         for _ in self.body(progress):
             pass
         return Checked(self.manifest, self.format, self.size_bytes)

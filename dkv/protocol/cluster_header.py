@@ -1,11 +1,12 @@
 """The header ``X-DKV-Cluster``, which keeps a client from mixing up two clusters.
 
-Each reply names its cluster, and a client repeats that name in its requests. A cluster that was restored or recovered
-also names its *origin*, the cluster whose data it began with. The origin's nodes may come back. So if a client has used
-a different cluster than the node's, and either cluster has an origin, the node always refuses the request.
+Each reply names its cluster in this header, and the client sends that name back in its later requests. If a node
+receives another cluster's name, there are two cases:
 
-If both clusters began empty, the node refuses the request only if it has ``STRICT_HEADER``. That lets other clients
-keep working when their test cluster is wiped and started again.
+- One of the two clusters was restored or recovered. Its header then also names its *origin*, the cluster whose data it
+  began with. The node always refuses the request, because the origin's nodes may have come back.
+- Both clusters began empty. The node refuses the request only if the request has ``STRICT_HEADER``. So ordinary clients
+  keep working when a test cluster is wiped and started again.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ _ORIGIN: Final = "; origin="
 
 
 def label(cluster: str, origin: str) -> str:
-    """Return the header's value for ``cluster``. ``origin`` is "" unless the cluster was restored or recovered."""
+    """Return the value of the ``X-DKV-Cluster`` header for the cluster with the id ``cluster``.
+
+    ``origin`` is the id of the cluster from which it was restored or recovered, or "" if it began empty.
+    """
     return f"{cluster}{_ORIGIN}{origin}" if origin else cluster
 
 
@@ -58,6 +62,11 @@ def refusal(held: str, met: str) -> WrongCluster:
 
 
 def check(held: str, met: str, *, is_strict: bool = False) -> None:
-    """Raise ``WrongCluster`` if a client that has used the cluster ``held`` must not use ``met``."""
+    """Raise ``WrongCluster`` if a client that has been using the cluster ``held`` may not switch to the cluster
+    ``met``.
+
+    Both arguments are values of the ``X-DKV-Cluster`` header. A switch is refused if either cluster was restored or
+    recovered. With ``is_strict``, every switch is refused.
+    """
     if differ(held, met) and (is_strict or has_origin(held, met)):
         raise refusal(held, met)

@@ -14,9 +14,10 @@ import msgspec
 from dkv.errors import BY_CODE, DkvError, InternalError, LeaderHint, Outcome
 
 BATCH_FIELDS: Final[Mapping[str, Any]] = {"failed": int, "replies": list[dict[str, Any]]}
-"""The extra fields in the error of a failed batch, whose error code is that of its first failed command.
+"""The extra fields in the error reply to a batch of commands.
 
-``failed`` is the position of that command. ``replies`` holds a reply or an error for each command.
+The reply has the error code of the first command that failed, and ``failed`` is that command's position. ``replies``
+holds a reply or an error for each command.
 """
 
 FIELDS: Final[Mapping[str, Any]] = {
@@ -63,7 +64,10 @@ def document_of(error: DkvError, outcome: Outcome, request_id: str, retry_after_
 
 
 def parse_error(body: bytes | dict[str, Any], kinds: Mapping[str, type[DkvError]] = BY_CODE) -> DkvError:
-    """Return the error in a reply's body, or in one of a batch's replies. Raises ``ValueError`` for other content."""
+    """Parse the body of an error reply, or the error of one command in a batch's reply, into an exception object.
+
+    Raises ``ValueError`` if ``body`` is not a dkv error.
+    """
     sent = _decode(body) if isinstance(body, bytes) else msgspec.convert(body, _Body)
     try:
         outcome = Outcome(sent.outcome)

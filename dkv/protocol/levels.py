@@ -1,4 +1,4 @@
-"""A read level says how fresh a read must be. These are the names that users type, in their order of strength."""
+"""The read levels, which say how fresh a read must be, with the names that users type and their order of strength."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""The header ``X-DKV-Mark``, which lets the cluster tell whether it can still detect a retried write as a duplicate.
+"""The header ``X-DKV-Mark``, which prevents a late retry of a write from being applied twice.
+
+The cluster detects retries by their idempotency id, but it forgets old ids. The header dates a call, so that the
+cluster can tell whether the call's id may be among the forgotten ones.
 
 Each reply carries a *mark*, a number that grows with the time recorded in the Raft log. When a call begins, the client
-takes the newest mark that it has seen, and sends that mark with every attempt of the call. If the cluster does not know
-the call's idempotency id, and has forgotten any id with the same or a later mark, it refuses the attempt rather than
-risk applying the write twice (``dkv.kv.idempotency``).
+takes the newest mark that it has seen, and sends it with every attempt of the call. If the call's id is unknown, and
+the cluster has forgotten any id with the same or a later mark, the attempt is refused (``dkv.kv.idempotency``).
 """
 
 from __future__ import annotations
@@ -13,17 +15,17 @@ from typing import Final
 HEADER: Final = "X-DKV-Mark"
 
 EARLIEST: Final = 0
-"""The oldest possible value of the ``X-DKV-Mark`` header, the timestamp that dates a client's call.
+"""The oldest possible value of the ``X-DKV-Mark`` header, which gives the time at which a client's call began.
 
-A cluster below feature level 6, where marks have no effect, sends this value. So does a client that has not received a
-mark yet. From level 6 on it counts as too old: an attempt with this mark is never applied, and can only fetch the
-stored result of an earlier attempt.
+A client sends this value until it has received a real mark in a reply. A cluster below feature level 6 sends it in its
+replies, and ignores marks. From level 6 on, this value always counts as too old: an attempt that carries it is never
+applied, and can only fetch the stored result of an earlier attempt.
 """
 
 DIGITS_MAX: Final = 18
-"""The maximum number of digits in a mark, so that it fits into the 64 bits that a log entry has for it."""
+"""The maximum number of digits in an ``X-DKV-Mark`` header, so that its value fits into 64 bits in a log entry."""
 
 
 def parse(text: str) -> int | None:
-    """Return the mark in a header, or None if it is invalid."""
+    """Parse the value of an ``X-DKV-Mark`` header as a number. Return None if it is invalid."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX else None

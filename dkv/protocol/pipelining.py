@@ -1,13 +1,15 @@
 """The ``Keep-Alive`` header, with which a client and a node negotiate HTTP pipelining on a connection.
 
 A client asks with ``Keep-Alive: pipeline``. If the node serves that connection's requests concurrently, it answers with
-``Keep-Alive: pipeline=1024``. A proxy may serve pipelined requests one by one, so it should forward neither header.
-That is why ``Keep-Alive`` is used, which is a hop-by-hop header (RFC 9110 §7.6.1). HAProxy does forward both, but it
+``Keep-Alive: pipeline=1024``.
+
+A proxy may serve pipelined requests one by one, so the negotiation should fail if there is a proxy. That is why it uses
+``Keep-Alive``, a hop-by-hop header that proxies should not forward (RFC 9110 §7.6.1). HAProxy does forward it, but
 drops the accompanying ``Connection: keep-alive``. So the node's answer counts only if that header is present too.
 
 ``Keep-Alive: pipeline, group=3`` says that the connection is shared by independent calls to Raft group 3. The node
-either puts such a request into that group's queue at once, or refuses it with status 421. So a request never delays the
-later requests on the connection by waiting for something that they would not have to wait for themselves.
+either puts such a request into that group's queue at once, or refuses it with status 421. This prevents head-of-line
+blocking: all requests on the connection wait only for the same queue.
 """
 
 from __future__ import annotations
@@ -21,8 +23,9 @@ HEADER: Final = "Keep-Alive"
 QUESTION: Final = "pipeline"
 
 REQUESTS_MAX: Final = 1024
-"""The maximum number of one connection's requests that a node serves concurrently; further ones stay unread. 1024 sets
-fill one log entry.
+"""The maximum number of pipelined requests on one connection that a node serves concurrently.
+
+Further requests are not read from the socket until there is room. This many sets fill one log entry.
 """
 
 ANNOUNCEMENT: Final = f"{QUESTION}={REQUESTS_MAX}"
@@ -38,15 +41,19 @@ def shared_by(group: int) -> str:
 
 @lru_cache(maxsize=256)
 def asked_group(header: str) -> int | None:
-    """Return the Raft group in a request's header: 0 for a bare ``pipeline``, or None for any other use of the
-    header.
+    """Parse a request's ``Keep-Alive`` header, and return the Raft group for which it requests pipelining.
+
+    ``pipeline, group=3`` gives 3, and a plain ``pipeline`` gives 0. Any other value gives None.
     """
     asked = _ASKED.fullmatch(header)
     return None if asked is None else int(asked[1] or 0)
 
 
 def announced(headers: Mapping[str, str]) -> int:
-    """Return how many requests a reply's headers allow in flight, or 0 if they do not say. Names must be lower case."""
+    """Return how many pipelined requests the node allows on this connection, according to a reply's ``headers``.
+
+    Returns 0 if the reply does not offer pipelining. The header names must be in lower case.
+    """
     if headers.get("connection") != "keep-alive":
         return 0
     header = headers.get("keep-alive", "")

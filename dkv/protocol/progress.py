@@ -26,12 +26,15 @@ _NO_EFFECT: Final = re.compile(r"(?: Nothing was |; nothing was |; it was not ap
 
 
 def without_denial(message: str) -> str:
-    """Return an error's message without its claim that nothing was done."""
+    """Remove a final statement such as "Nothing was changed." from an error message."""
     return f"{_NO_EFFECT.sub('', message).rstrip('.')}."
 
 
 class Progress:
-    """The progress of one request. ``is_submitted`` is set before anything is done that may take effect."""
+    """Tracks how far one request has got, to tell whether it may have taken effect if it fails.
+
+    Set ``is_submitted`` before doing anything that may take effect.
+    """
 
     __slots__ = ("_effect", "is_submitted")
 

@@ -1,7 +1,8 @@
-"""What a node and a watcher agree on, apart from the events: the headers of a watch, and its pings.
+"""The HTTP headers and pings of a watch stream, which nodes and watching clients share. Events are not covered here.
 
-A *ping* is a comment in the stream, which a watcher must ask for. Pings come more often than heartbeats, and carry no
-token. They let a watcher notice soon that its node is frozen, unreachable or without a leader.
+A *ping* is a comment line in the stream, and is sent only if the client asks for pings. Pings are more frequent than
+heartbeats, but carry no token for resuming the watch. They let the client notice quickly that its node is frozen,
+unreachable or without a leader.
 """
 
 from __future__ import annotations
@@ -9,10 +10,14 @@ from __future__ import annotations
 from typing import Final
 
 HEARTBEAT_HEADER: Final = "X-DKV-Heartbeat"
-"""In a reply: the seconds between two heartbeats."""
+"""The header of a watch's reply that gives the number of seconds between two heartbeats in the stream."""
 
 PING_HEADER: Final = "X-DKV-Ping"
-"""In a request, ``1`` asks for pings. In a reply it has the seconds between two pings, if the node sends them."""
+"""The header that negotiates pings in a watch stream.
+
+A client sends the value ``1`` to ask for pings. If the node will send them, its reply has the same header with the
+number of seconds between two pings.
+"""
 
 MORE_HEADER: Final = "X-DKV-More"
 """In a reply, ``1`` says that events have the field ``more`` unless they end their revision. In a request it asks for

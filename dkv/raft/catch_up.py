@@ -23,14 +23,15 @@ LEAD_FACTOR: Final = 4
 ROUND_TRIP_S: Final = 0.01
 """The round-trip time above which snapshot chunks are enlarged, in proportion to the round-trip time.
 
-Each chunk takes one round trip, so this aims at a throughput of 26 MB/s.
+Only one chunk is sent per round trip. One chunk of the base size in this time gives 26 MB/s, and enlarging the chunks
+aims to keep that throughput on links with more latency.
 """
 
 GROWTH_FACTOR: Final = 4
-"""The maximum factor by which a snapshot chunk's excess over the base size grows from one chunk to the next.
+"""Limits how fast snapshot chunks grow on a link with high latency.
 
-It applies on high-latency links. Growth is limited because the timing of a single chunk is weak evidence of the link's
-bandwidth.
+The amount by which a chunk exceeds the base size may grow by at most this factor from one chunk to the next. Growth is
+gradual because the timing of a single chunk says little about the link's bandwidth.
 """
 
 RETRY_SHARE: Final = 0.4
@@ -47,9 +48,10 @@ The smallest chunk then takes half a second at 1 Mbit/s.
 """
 
 LATENCY_FACTOR: Final = 1.5
-"""Snapshot chunks are not shrunk as long as they take at most this multiple of the fastest chunk's time.
+"""The threshold for deciding whether a slow snapshot chunk was delayed by low bandwidth or by latency.
 
-Their time is then mostly latency, which smaller chunks would not reduce.
+If a chunk takes at most this many times as long as the fastest chunk did, its time is mostly latency. Smaller chunks
+would not help then, so the chunk size is not reduced.
 """
 
 SENDING_S: Final = 5.0
@@ -89,7 +91,9 @@ class CatchUp:
 
     @property
     def needed_indexes(self) -> list[int]:
-        """For each peer, the index after which it needs the log."""
+        """Return one log index per peer that is catching up from a snapshot. The leader must keep the entries
+        after it.
+        """
         return [peer.index for peer in self._peers.values()]
 
     def is_sending(self, now: float) -> bool:
@@ -138,9 +142,9 @@ class CatchUp:
     def _long_link_bytes(self, peer: _Peer, took_s: float) -> int:
         """Return the size of the next snapshot chunk, enlarged to compensate for a long round-trip time.
 
-        The enlarged chunk may occupy the link for at most one heartbeat interval longer than a chunk of the base size.
-        The bandwidth for that limit is estimated from the chunk times. On a link with high latency, a larger chunk
-        takes hardly longer than the fastest chunk did. On a link with low bandwidth it takes clearly longer.
+        The extra bytes are limited to what the link can carry in one heartbeat interval. The link's bandwidth is
+        estimated by comparing the last chunk's time, ``took_s``, with that of the fastest chunk. If a larger chunk took
+        hardly longer, the bandwidth is high. If it took clearly longer, the bandwidth is low.
         """
         least_bytes = self._options.snapshot_chunk_bytes
         heartbeat_s = self._options.heartbeat_s
@@ -156,7 +160,7 @@ class CatchUp:
         self._peers[node] = peer
 
     def observe(self, progress: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
-        """Forget the peers that have caught up, or have stood still for ``snapshot_idle_s``."""
+        """Stop tracking the peers that have caught up, and those that have made no progress for ``snapshot_idle_s``."""
         for node, peer in list(self._peers.items()):
             match_index = progress[node].match_index if node in progress else 0
             if match_index > peer.index:

@@ -54,12 +54,11 @@ def is_change(command: bytes) -> bool:
 
 
 def fold(base_voters: Sequence[NodeId], entries: Iterable[Entry]) -> tuple[NodeId, ...]:
-    """Return the voters that result from applying ``entries`` to ``base_voters``, in the order in which they were
-    added.
+    """Apply the membership changes in ``entries`` to ``base_voters``, and return the resulting voters.
 
-    Applying a change twice has no further effect. That is needed because ``base_voters`` may already include the effect
-    of the log's first two entries. A log always keeps those two entries, even though a checkpoint covers them (see
-    ``log``).
+    The voters are in the order in which they were added. Applying a change that is already reflected in ``base_voters``
+    has no effect. This can happen for the log's first two entries, which a log always keeps even though a checkpoint
+    covers them (see ``log``).
     """
     voters = dict.fromkeys(base_voters)
     for entry in entries:

@@ -20,7 +20,8 @@ from dkv.errors import DkvError, StartupError
 NodeId = str
 """A voter's identity, in the form ``name.incarnation`` (``n1.3f9a2c1b``).
 
-A node whose disk was wiped gets a new incarnation. So no identity can forget its vote and vote twice in a term.
+A node whose disk was wiped gets a new incarnation, and so counts as a different voter. Otherwise it could vote twice in
+one term, since it has forgotten its earlier vote.
 """
 
 GroupId = int
@@ -36,8 +37,10 @@ class Entry(NamedTuple):
 
 NO_OP = b"\x01"
 GENESIS: tuple[Entry, Entry] = (Entry(NO_OP, 0, 0), Entry(NO_OP, 1, 0))
-"""The two entries that every log begins with. pysyncobj needs at least two entries in a log (its *base*), so even a new
-log has these, and an empty log is not a special case.
+"""The two placeholder entries with which every new Raft log begins.
+
+pysyncobj needs at least two entries in a log (its *base*). Starting with these means that no code has to handle an
+empty log.
 """
 
 
@@ -69,9 +72,10 @@ class GroupState(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The change that one disk commit makes to one group's log.
+    """The change that one flush to disk makes to one Raft group's stored log.
 
-    ``state`` replaces the stored metadata. ``entries`` replace all stored entries from the first one's index on.
+    ``state`` replaces the stored metadata. If there are ``entries``, the stored log is cut off at the index of the
+    first of them, and they are appended.
     """
 
     group: GroupId
@@ -149,8 +153,8 @@ class StateMachine(Protocol):
 class CheckpointHeader:
     """The position of a checkpoint in its group's log: it covers all entries up to and including ``last``.
 
-    ``previous`` is the entry before ``last``. When the checkpoint is installed as a snapshot, these two entries become
-    the whole log, because pysyncobj needs at least two.
+    ``previous`` is the entry before ``last``. It is included because pysyncobj needs at least two entries in a log.
+    When a follower installs the checkpoint as a snapshot, its log is replaced by these two entries.
     """
 
     cluster: str
@@ -176,8 +180,9 @@ class CheckpointFile(Protocol):
 
 
 class CheckpointWriter(Protocol):
-    """A checkpoint that is being written. It is invisible until ``finish``; an earlier crash leaves only a temporary
-    file.
+    """A checkpoint that is being written.
+
+    It does not count as a checkpoint until ``finish`` is called. A crash before that leaves only a temporary file.
     """
 
     def add(self, block: bytes) -> None: ...
@@ -241,13 +246,14 @@ class DiskFull(Exception):
 
 
 class Damaged(StartupError):
-    """This node has lost data that it had flushed, or holds a wrong state.
+    """This node has lost data that it had flushed to disk, or its state is wrong.
 
-    The node may have forgotten a vote or an acknowledged entry, so it must never take part under its identity again
-    (``dkv.node.mending``).
+    The node may have forgotten a vote or an acknowledged entry, so it must never take part in Raft with its current
+    identity again (``dkv.node.mending``).
 
-    ``group`` is set if the only loss found at startup is of that group's entries or checkpoint, while all terms and
-    votes are intact. If that group has moved to other nodes meanwhile, the node may keep its identity.
+    There is one exception. If the node finds at startup that only one Raft group's entries or checkpoint are lost, and
+    all terms and votes are intact, ``group`` names that group. If the group has moved to other nodes meanwhile, the
+    node may keep its identity.
     """
 
     def __init__(self, what: str, group: GroupId | None = None) -> None:

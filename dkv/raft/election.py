@@ -30,16 +30,16 @@ QUICK_DIVISOR = 4
 QUICK_TRIES = 3
 """How many election attempts use a shortened timeout after the leader's process has closed its links.
 
-In that case all followers become candidates at about the same time, so the vote may be split and need a fast retry. The
-timeout is divided by ``QUICK_DIVISOR``. A quarter of the timeout is still many round trips on any network that dkv is
-designed for.
+All followers then become candidates at about the same time, so the vote may be split, and a fast retry is needed. The
+shortened timeout is the normal one divided by ``QUICK_DIVISOR`` (4). That is still many round trips on any network that
+dkv is designed for.
 """
 
 SILENCE_SHARE = 0.75
-"""The fraction of ``check_quorum_s`` without any incoming message after which a leader assumes it cannot receive.
+"""How long a leader may receive nothing before it assumes that its incoming links are broken.
 
-Only time in which the leader's process was running counts. The resulting time is twice the longest interval between an
-idle follower's replies.
+The value is a fraction of ``check_quorum_s``. The resulting time is twice the longest interval between an idle
+follower's replies. Time in which the leader's process was paused does not count.
 """
 
 
@@ -82,12 +82,18 @@ class Elections:
         self.rearm(now)
 
     def voted(self, now: float) -> None:
-        """Note a vote for another node: cancel the pre-vote and restart the timer, so as not to compete with it."""
+        """Record that this node has voted for another node.
+
+        This cancels its own pre-vote and restarts its election timer, so that it does not compete with that candidate.
+        """
         self.pre_vote_term = None
         self.rearm(now)
 
     def lost_leader(self, now: float) -> None:
-        """Handle the leader's process closing its connection: stop refusing votes, and shorten the election timer."""
+        """React to the leader having closed its connection, which suggests that its process has died.
+
+        This node no longer refuses to vote for other candidates, and shortens its own election timer.
+        """
         self.leader_heard_at = float("-inf")
         self._quick_tries = QUICK_TRIES
         self._may_defer = True
@@ -96,8 +102,9 @@ class Elections:
     def defer_to_rival(self, now: float) -> None:
         """Cancel this node's pre-vote and postpone its election, so that another candidate can win.
 
-        This is needed because after ``lost_leader`` all followers campaign at once, and could split the vote. A node
-        defers only once, because the other candidate may be unable to receive the answers to its requests.
+        When the leader's connection closes (``lost_leader``), all followers campaign at once, and could split the vote.
+        A node gives way only once, because the other candidate may never win: it may be able to send but not to
+        receive.
         """
         if self._may_defer:
             self._may_defer = False
@@ -107,7 +114,7 @@ class Elections:
     def hears_leader(self, now: float) -> bool:
         """Return whether a message from the leader arrived within the maximum election timeout.
 
-        Only then does this node still report it as the leader.
+        If not, this node reports that it knows no leader.
         """
         return now - self.leader_heard_at < self._options.election_timeout_max_s
 
@@ -130,7 +137,10 @@ class Elections:
             self._grants.add(node)
 
     def pre_vote_won(self, voters: Collection[NodeId]) -> bool:
-        """Whether a majority has granted the pre-vote, so that the election may begin. True once per round."""
+        """Return whether a majority has granted the pre-vote, so that the real election may begin.
+
+        A result of True ends the pre-vote round, so later calls return False.
+        """
         if self.pre_vote_term is None or not is_majority(self._grants, voters):
             return False
         self.pre_vote_term = None
@@ -170,10 +180,10 @@ class Candidate:
         """Whether any message has arrived since the last ``step``. Setting a flag is cheaper than reading the clock."""
         self._heard_at = clock.now()
         self.hears_nobody = False
-        """Whether this replica is a leader that has received no message for so long that it assumes it can only send.
+        """Whether this replica is a leader that has received nothing for so long that its incoming links seem broken.
 
-        Its messages may still reach the followers. So it sends no appends, because those would keep the followers from
-        electing another leader.
+        Such a leader stops sending appends. They might still reach the followers, and would keep them from electing a
+        leader that works.
         """
         self._has_timeout_now = False
         self._transferred = False
@@ -183,7 +193,9 @@ class Candidate:
 
     @property
     def refuses_votes(self) -> bool:
-        """Whether votes are refused, because this replica leads or has just heard a leader."""
+        """Whether this replica refuses to vote, because it is the leader or has recently received a message
+        from one.
+        """
         return self._library.is_leader or self.elections.refuses_votes(self._clock.now())
 
     def step(self, now: float, last_tick_at: float) -> None:
@@ -234,8 +246,8 @@ class Candidate:
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
         """Answer a pre-vote request, without changing this replica's term or vote.
 
-        A pre-vote from the current leader means that the leader receives no messages, or has stepped down. Its
-        followers then do not wait for their own election timeout.
+        If the request comes from the current leader, that leader has stepped down or cannot receive messages. This
+        replica then treats the leader as lost at once, instead of waiting for its election timeout.
         """
         if sender == self._library.leader and request.term >= self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
@@ -274,8 +286,9 @@ class Candidate:
             self._library.adopt_term(sender, term)
 
     def refuses_old(self, sender: NodeId, term: int) -> bool:
-        """Return whether a message's ``term`` is outdated. If so, reply with ``HigherTerm``, as pysyncobj would not
-        reply.
+        """Return whether a message's ``term`` is outdated, and if so, send ``HigherTerm`` to its sender.
+
+        pysyncobj would ignore such a message, so the sender would not learn of the newer term.
         """
         if term >= self._library.term:
             return False

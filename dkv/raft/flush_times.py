@@ -1,13 +1,13 @@
 """Tracks how long a node's latest disk commits took, and decides whether the disk counts as slow. Does no I/O.
 
-The ``Host`` commits in a thread while the disk is slow, and ``dkv.leadership.slowness`` compares the times of different
-nodes.
+The times have two uses. While the disk is slow, the ``Host`` commits in a thread, so that reads need not wait. And
+``dkv.leadership.slowness`` compares the times of different nodes, to find a slow leader.
 
 A commit in a thread has to wait for the GIL after each system call, and then for the event loop. If the event loop is
-busy, a commit of 1 ms takes 30 ms or more. Such a commit is called *contended*. The thread is still useful, because
-reads need not wait for large commits. But the node must not give up its leadership because of that extra time. So in
-the comparison with other nodes, a contended commit counts as taking no longer than the last uncontended one. To keep
-that value current, a commit occasionally runs on the event loop, which is called a *check*.
+busy, a commit of 1 ms takes 30 ms or more. Such a commit is called *contended*. The extra time is not the disk's fault,
+and must not cost the node its leadership. So in the comparison with other nodes, a contended commit counts as taking no
+longer than the last uncontended one. To keep that value current, a commit occasionally runs on the event loop, which is
+called a *check*.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 SAMPLES: Final = 5
-"""The typical duration is the median of this many commits, so two outliers in a row change nothing."""
+"""How many recent disk commits are tracked.
+
+The typical duration is their median, so even two slow outliers in a row do not change it.
+"""
 
 COMMIT_S_MAX = 0.1
 SLOW_FOR_S = 5.0
@@ -26,32 +29,34 @@ SLOW_FOR_S = 5.0
 QUICK_S: Final = 0.001
 """The disk counts as slow if even the fastest of the recent commits took longer than this.
 
-Commits then run in a thread. That makes such a commit a tenth slower, but no read has to wait for it.
+Commits to a slow disk run in a thread, so that reads do not wait for them. The thread adds about 10 % to a commit of
+this duration.
 """
 
 TYPICAL_S_MAX: Final = 0.008
 """The disk counts as slow if most recent commits took longer than this, even if some were fast.
 
-That happens with large commits. On the event loop they would delay reads. They would also delay new connections,
-because each iteration of the loop accepts only a few.
+This is typical of large commits. They are then moved to a thread, because on the event loop they would delay reads.
+They would also delay new connections, because each iteration of the loop accepts only a few.
 """
 
 KEPT_S: Final = 60.0
 """Durations are forgotten when no commit has followed for this long, since the disk may have recovered meanwhile."""
 
 CONTENDED_SHARE: Final = 0.5
-"""The fraction of a threaded disk commit's duration for which the event loop may run without distorting its timing.
+"""The threshold for deciding that a disk commit in a thread was slowed down by the GIL (was *contended*).
 
-Above this fraction the commit counts as *contended*: its duration includes waiting for the GIL.
+A commit counts as contended if the event loop was using the CPU for more than this fraction of the commit's duration.
+That duration then says little about the disk.
 """
 
 CHECK_FACTOR: Final = 10.0
 CHECK_INTERVAL_S_MIN: Final = 0.2
-"""The minimum delay before a disk commit is run on the event loop, to time the disk without GIL contention.
+"""The minimum delay before the disk's speed is measured again by running one commit on the event loop.
 
-Such a check follows a threaded commit that had to compete for the GIL. The delay is ``CHECK_FACTOR`` times that
-commit's duration, or this value if it is greater. So checks block the event loop for less than a tenth of the time, and
-for a hundredth if a flush takes 2 ms.
+Such a measurement is scheduled after a commit in a thread was slowed down by the GIL. The delay is ``CHECK_FACTOR``
+times the duration of that commit, but at least this value. So these measurements block the event loop for less than 10
+% of the time, and for 1 % if a flush takes 2 ms.
 """
 
 
@@ -91,11 +96,17 @@ class FlushTimes:
         return self.quickest_s > QUICK_S or 2 * self._above_limit > SAMPLES or now < self._outlier_until
 
     def is_check_due(self, now: float) -> bool:
-        """Whether the next commit should run on the event loop even if the disk counts as slow."""
+        """Return whether the next disk commit should run on the event loop, even if the disk counts as slow.
+
+        This is done occasionally to time the disk accurately, because a commit in a thread also waits for the GIL.
+        """
         return now >= self._check_at
 
     def outlier_s(self, now: float) -> float:
-        """The duration of the last commit above ``COMMIT_S_MAX``, if it was within ``SLOW_FOR_S``; otherwise 0."""
+        """Return the duration of the last disk commit that took longer than ``COMMIT_S_MAX``.
+
+        Returns 0 if there was no such commit in the last ``SLOW_FOR_S`` seconds.
+        """
         return self._outlier_s if now < self._outlier_until else 0.0
 
     def recent_s(self, now: float) -> list[float]:

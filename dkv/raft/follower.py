@@ -23,18 +23,18 @@ from dkv.runtime.clock import NEVER, Clock
 M = TypeVar("M", bound=StateMachine)
 
 RECENT_READ_S: Final = 1.0
-"""For how long after a watch or a local read a follower keeps itself fully up to date, expecting further ones.
+"""How long a follower keeps its state fully up to date after a client has watched or read locally there.
 
-A local read is one that does not ask the leader. During this time the follower applies entries at once, and asks the
-leader to include it in every round of appends.
+A local read is one that does not ask the leader. Further such reads are expected during this time. So the follower
+applies entries at once, and asks the leader not to delay its appends.
 """
 
 
 APPLIED_FIRST_BYTES_MAX: Final = 1024
-"""The maximum size of committed entries that a follower applies before it acknowledges newly received entries.
+"""The size limit up to which a follower applies committed entries before it acknowledges newly received ones.
 
-That is a handful of sets. Applying so few takes no longer than the extra iteration of the Raft loop that would be
-needed to apply them afterwards.
+Above this size it acknowledges first, because the leader is waiting. Applying the entries then needs an extra iteration
+of the Raft loop. The limit is a handful of sets, which take no longer to apply than that iteration would.
 """
 
 
@@ -70,13 +70,15 @@ class Follower(Generic[M]):
         self.first_commit_index = -1
         """The commit index in the first append that this process got from a leader, or -1 before that."""
         self.was_read = False
-        """Whether a client has read here since the last reply to the leader. It is a flag, because reading the clock on
-        every read would cost more.
+        """Whether a client has read at this follower since its last reply to the leader.
+
+        This is a flag and not a timestamp, to avoid reading the clock on every read.
         """
         self._read_at = float("-inf")
         self._lazy_reply: AppendReply | None = None
-        """The last reply sent to the leader, if it had the ``lazy`` flag (no client reads here, so appends may be
-        delayed).
+        """The last reply sent to the leader if it had the ``lazy`` flag, and otherwise None.
+
+        That flag tells the leader that no client reads at this follower, so that it may delay its appends.
         """
         self.apply_s = apply_s
         """The minimum interval between applying entries while no client reads at this follower (``Options.apply_s``).
@@ -85,7 +87,10 @@ class Follower(Generic[M]):
         """
         self._applied_at = float("-inf")
         self.deferred_index = 0
-        """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
+        """The commit index at the last tick that postponed applying the committed entries.
+
+        A read at this follower has to wait until the entries up to this index are applied.
+        """
         self.short_appends = 0
         self.has_postponed_tick = False
         self.ticked_index = log.last_index
@@ -116,13 +121,12 @@ class Follower(Generic[M]):
         return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
-        """Return whether this follower should acknowledge new entries first, and postpone the tick that applies older
-        ones.
+        """Return whether this follower should acknowledge new entries before it applies the committed ones.
 
-        The leader is waiting for that acknowledgement, so the follower writes the new entries and replies before it
-        applies the committed ones. This needs a second iteration of the Raft loop, so it is done only if applying would
-        take longer than an iteration. A result of True also sets ``has_postponed_tick``, which starts the next
-        iteration at once.
+        The leader is waiting for the acknowledgement, so sending it first lowers the latency of writes. But applying
+        the entries then needs a second iteration of the Raft loop. So the result is True only if applying would take
+        longer than such an iteration. The result is stored in ``has_postponed_tick``, which makes the next iteration
+        start at once.
         """
         self.has_postponed_tick = (
             not self.has_postponed_tick
@@ -185,8 +189,10 @@ class Follower(Generic[M]):
         return is_idle
 
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
-        """Install a snapshot that is ready, or start pulling one. The leader sends a notice when its log no longer has
-        the entries that this replica needs.
+        """Handle the leader's notice that this follower needs a snapshot.
+
+        The leader sends it when its log no longer has the entries that the follower needs. If the snapshot has already
+        been downloaded, it is installed. Otherwise the download starts.
         """
         if self._candidate.refuses_old(sender, notice.term):
             return
@@ -230,8 +236,8 @@ class Follower(Generic[M]):
     def must_request_updates(self) -> bool:
         """Whether this follower must ask the leader to stop delaying its appends.
 
-        That is the case if a client has begun to watch or read here since the follower last reported that it has no
-        readers.
+        The leader may delay appends to a follower that has reported having no readers. This is true if a client has
+        begun to watch or read here since that report.
         """
         return self.was_read and self._lazy_reply is not None
 
@@ -246,8 +252,9 @@ class Follower(Generic[M]):
         return self.must_request_updates
 
     def request_updates(self) -> None:
-        """Resend the last reply without its ``lazy`` flag, so that the leader at once sends the entries that it held
-        back.
+        """Ask the leader to send the entries that it has held back, because a client now reads at this follower.
+
+        This resends the last reply, without the ``lazy`` flag that had allowed the leader to delay its appends.
         """
         last = self._lazy_reply
         self._lazy_reply = None

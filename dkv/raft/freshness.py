@@ -51,17 +51,20 @@ class Freshness:
         self._opened_at = clock.now()
         self.ticked_at = self._opened_at
         self.confirmation_s_max = options.check_quorum_s + 3 * options.heartbeat_s
-        """The maximum time until a leader either answers a request for a read index, or steps down and stops
-        sending.
+        """The maximum time that a leader can take to answer a follower's request for a read index.
+
+        A leader that cannot confirm its leadership within this time has stepped down and stopped sending.
         """
 
     @property
     def leader(self) -> NodeId | None:
         """The current leader, or None if its messages have stopped arriving. All code that reports a leader uses this.
 
-        pysyncobj's own value is not used, because pysyncobj remembers a term's leader until the next term begins, and
-        without a majority that never happens. A leader whose Raft loop has stalled (on a full disk) sends nothing. It
-        then returns None too, assuming that the others no longer regard it as their leader.
+        pysyncobj's own value can be stale: it keeps a term's leader until the next term begins, and without a majority
+        that never happens.
+
+        On the leader itself, the value is None if its Raft loop has stalled, as on a full disk. It sends nothing then,
+        so the other nodes have presumably stopped following it.
         """
         now = self._clock.now()
         if self._library.is_leader:
@@ -71,24 +74,28 @@ class Freshness:
 
     @property
     def expects_leader(self) -> bool:
-        """Whether a leader is worth waiting for: this replica has links to a majority, and has not been without a
-        leader for longer than an election with one split vote takes.
+        """Whether a leader is likely to be elected soon, so that a request should wait for one.
+
+        Two conditions must hold. This replica has links to a majority of the voters. And it has not been without a
+        leader for longer than an election normally takes, allowing for one split vote.
         """
         silent_s = self._clock.now() - self._follower.heard_at
         is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
         return is_recent and is_majority({self._me, *self._up}, self._log.voters)
 
     def is_election_overdue(self, since: float) -> bool:
-        """Whether this replica has been open without a leader for longer than an election with one split vote takes.
+        """Return whether this replica has had no leader for longer than an election takes, allowing for one split vote.
 
-        The time before ``since`` does not count.
+        Time before ``since``, or before the replica was opened, does not count.
         """
         silent_s = self._clock.now() - max(self._follower.heard_at, self._opened_at, since)
         return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
 
     def led_until(self, now: float) -> float:
-        """Return the time until which the group is assumed to have a leader with a majority, if no further message
-        arrives.
+        """Return the time until which this replica assumes that its group has a working leader.
+
+        A working leader is one that is in contact with a majority. The time moves forward with each message that
+        confirms this.
         """
         if self._library.is_leader:
             heard_at = self._leadership.majority_heard_at(self._me, now)
@@ -115,9 +122,10 @@ class Freshness:
 
     @property
     def state_age_s(self) -> float:
-        """How old the applied state may be: the time since the newest commit index that is now applied was received.
+        """An estimate of how many seconds the applied state may be out of date. It is 0 on a working leader.
 
-        It is 0 on a working leader.
+        On a follower, take the newest commit index that has been fully applied. The age is the time since that index
+        arrived from the leader.
         """
         library = self._library
         now = self._clock.now()
@@ -127,9 +135,10 @@ class Freshness:
         return now - min(worked_at, self.votes_refused_until(now))
 
     def votes_refused_until(self, now: float) -> float:
-        """Return the time until which no other node can be elected, based on the voters' last replies to this leader.
+        """Return the time until which no other node can replace this leader.
 
-        Until then, a majority of the voters refuses to vote for another candidate.
+        A voter refuses to vote for the minimum election timeout after it has heard from its leader. The result is
+        computed from the voters' last replies, as the time until which a majority of them still refuses.
         """
         return self._leadership.majority_heard_at(self._me, now) + self._options.election_timeout_min_s
 
@@ -146,9 +155,7 @@ class Freshness:
         return min(heard_at, self._follower.lag.backlog_since) - self._stale_leader_window_s()
 
     def _stale_leader_window_s(self) -> float:
-        """Return for how long this replica may keep receiving messages from a leader that the other voters have
-        replaced.
-        """
+        """Return how long this replica might keep following a leader that the other voters have already replaced."""
         options = self._options
         voters = self._log.voters
         others = len(voters) - 1 - (self._me in voters)

@@ -30,11 +30,11 @@ class LogView(Protocol):
 
 
 class Judged(msgspec.Struct, frozen=True, gc=False):
-    """An AppendEntries message as corrected for pysyncobj, with the facts needed to correct pysyncobj's reply.
+    """An AppendEntries message that ``Guard`` has corrected for pysyncobj, with the facts needed to correct the reply.
 
-    ``proven_index`` is the index up to which this replica's log equals the leader's, if pysyncobj accepts the append.
-    ``mismatch`` says that pysyncobj will refuse the append, because the logs differ at ``previous_index`` or this
-    replica's log ends before that index.
+    If pysyncobj accepts the append, this replica's log is known to match the leader's up to ``proven_index``.
+    ``mismatch`` is true if pysyncobj will refuse the append, because this replica's log differs at ``previous_index``
+    or ends before it.
     """
 
     message: AppendEntries
@@ -78,11 +78,11 @@ class Guard:
                     raise BadMessage(str(error)) from None
 
     def check_memory(self, message: AppendEntries, log: LogView, term: int) -> None:
-        """Raise ``Damaged`` if this replica's log or ``term`` is behind what it has already acknowledged to the leader.
+        """Raise ``Damaged`` if this replica has lost log entries or a ``term`` that it had acknowledged to the leader.
 
         Within a term, a follower never drops entries that it has acknowledged. If they are gone, its files were rolled
-        back, for example to a snapshot of a virtual machine. Such files are internally consistent, so only the leader's
-        ``acknowledged_index`` reveals the loss.
+        back, for example to a snapshot of a virtual machine. Such files look valid, so the loss can be detected only by
+        comparing them with the ``acknowledged_index`` in the leader's message.
         """
         if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
@@ -91,7 +91,11 @@ class Guard:
             )
 
     def judge_append(self, message: AppendEntries, log: LogView, commit_index: int) -> Judged:
-        """Correct an append: drop known entries, refuse changes to committed ones, and limit its commit index."""
+        """Correct an AppendEntries message before pysyncobj sees it.
+
+        Entries that the log already has are removed, and the commit index is capped at the last index known to match
+        the leader's log. Raises ``FatalError`` if the message would change a committed entry.
+        """
         proven = message.previous_index + len(message.entries)
         message = self.skip_compacted(message, log)
         if message.previous_index > log.last_index:
@@ -104,7 +108,11 @@ class Guard:
         return Judged(self.limit_commit(message, proven), proven, mismatch=False, quiet=quiet)
 
     def skip_compacted(self, message: AppendEntries, log: LogView) -> AppendEntries:
-        """Drop the entries up to our log's first one. They are committed, and so identical to ours."""
+        """Remove from ``message`` the entries at or before the first index of this replica's log.
+
+        They cannot be compared with the log any more. That is not needed, because committed entries are the same on all
+        nodes.
+        """
         known = log.first_index - message.previous_index
         if known <= 0:
             return message
@@ -136,15 +144,19 @@ class Guard:
         return _follower(message, conflict.index - 1, term, message.entries[matching:])
 
     def limit_commit(self, message: AppendEntries, proven_index: int) -> AppendEntries:
-        """Cap the commit index at ``proven_index``, up to which this message proves that our log equals the leader's
-        (Raft Figure 2, step 5).
+        """Return ``message`` with its commit index capped at ``proven_index`` (Raft Figure 2, step 5).
+
+        ``proven_index`` is the last index at which this message shows that this replica's log matches the leader's.
         """
         if message.commit_index <= proven_index:
             return message
         return _with_commit(message, proven_index)
 
     def refuse_contradiction(self, index: int, commit_index: int) -> None:
-        """Raise ``FatalError`` if a conflict is at a committed entry: the leader then breaks Leader Completeness."""
+        """Raise ``FatalError`` if the entry at ``index``, which conflicts with the leader's, is already committed.
+
+        That would violate Raft's Leader Completeness property: a leader always has all committed entries.
+        """
         if index <= commit_index:
             raise FatalError(
                 f"{self._me}: a leader contradicts entry {index}, which is committed here (up to {commit_index}); "
@@ -155,10 +167,10 @@ class Guard:
     # ---- replies to appends
 
     def judge_reply(self, reply: AppendReply, judged: Judged | None, commit_index: int) -> AppendReply:
-        """Correct pysyncobj's reply to an append.
+        """Correct pysyncobj's reply to an AppendEntries message.
 
-        A success acknowledges only the entries that the append proved to match. A request to resend names the first
-        index at which the logs may differ.
+        A successful reply is limited to the entries that are known to match the leader's log. A rejection is changed to
+        name the first index at which the two logs may differ, so that the leader resends from there.
         """
         if judged is None:
             return reply
@@ -193,10 +205,10 @@ class Guard:
     def accepts_vote(self, vote_term: int, sender: NodeId, term: int) -> bool:
         """Return whether a vote counts: it must be for the current term, and the sender's first vote in that term.
 
-        There is no need to check that the sender is a voter. A vote answers a request of the same term, and a candidate
-        sends requests once per term, only to the voters in its log. That log, and therefore the set of voters, cannot
-        change until the term is over or the candidate follows a leader. In both cases pysyncobj stops counting votes.
-        The simulator checks after each iteration of the Raft loop that pysyncobj asks exactly the log's voters.
+        The sender need not be checked against the voters, because only voters are asked for a vote. A candidate asks
+        once per term, and asks the voters in its log. Its log, and so the set of voters, cannot change until the term
+        ends or it follows a leader. In both cases pysyncobj stops counting votes. The simulator verifies after each
+        iteration of the Raft loop that pysyncobj asks exactly those voters.
         """
         ballot = (vote_term, sender)
         if vote_term != term or ballot in self._votes:
@@ -207,9 +219,10 @@ class Guard:
     # ---- snapshots
 
     def wants_snapshot(self, last: Entry, log: LogView, applied_index: int) -> bool:
-        """Whether to install a snapshot that ends with ``last``: only if that entry is neither applied nor in the log.
+        """Return whether to install a snapshot whose last entry is ``last``.
 
-        A log that holds the entry may also hold acknowledged entries after it, which an install would drop.
+        The snapshot is needed only if that entry has not been applied and is not in the log. If the log has the entry,
+        it may also have later entries that were acknowledged, and installing the snapshot would drop them.
         """
         return last.index > applied_index and log.term_at(last.index) != last.term
 

@@ -86,14 +86,14 @@ each peer, for all its groups.
 """
 LINGER_PASSES = 2
 LINGER_PASSES_MAX = 8
-"""The maximum number of event loop iterations for which a Raft turn is delayed to collect more writes.
+"""The maximum number of event loop iterations for which the next Raft turn is delayed to collect more writes.
 
-A *turn* is one iteration of the Raft loop, with one disk commit. A scheduled turn waits until ``LINGER_PASSES`` event
-loop iterations have passed since the latest write, up to this total. The node never sleeps for this. ``LINGER_PASSES``
-is two because a request over TLS is served one iteration after it was read.
+A *turn* is one iteration of the Raft loop, with one disk commit. Each new write delays the turn by ``LINGER_PASSES``
+event loop iterations, up to this total. The node never sleeps for this. ``LINGER_PASSES`` is two, because a request
+over TLS is served one iteration after it was read.
 
-Waiting pays off because a disk commit costs as much as twenty sets. Within eight iterations, nearly all clients that
-were answered after the last commit have sent their next write.
+The delay pays off because a disk commit costs as much as twenty sets. Clients usually send their next write as soon as
+the previous one is answered, and nearly all of those writes arrive within eight iterations.
 """
 LINGER_S_MAX: Final = 0.025
 """The maximum time for which the next Raft iteration is delayed to collect more writes: a quarter of a heartbeat.
@@ -101,15 +101,16 @@ LINGER_S_MAX: Final = 0.025
 It applies even if fewer than ``LINGER_PASSES_MAX`` event loop iterations have passed.
 """
 AFTER_TURN_INTERVAL_S: Final = 0.08
-"""The minimum interval between runs of the ``after_turn`` callbacks, while the Raft loop only exchanges messages.
+"""The minimum interval between runs of the ``after_turn`` callbacks while the Raft loop applies no entries.
 
-Otherwise the callbacks would be a third of the cost of such an iteration.
+An iteration of the loop that only exchanges messages is cheap. Running the callbacks every time would make up a third
+of its cost.
 """
 TURNLESS_S: Final = 0.3
-"""For how long an idle follower may handle heartbeats that need no reply without running the full Raft loop.
+"""How long an idle follower may go without a full iteration of the Raft loop.
 
-This shortcut saves a fifth of an idle follower's work. It delays the ``after_turn`` callbacks by at most this time plus
-one heartbeat interval.
+Meanwhile it handles heartbeats that need no reply on a fast path, which saves a fifth of its work. The ``after_turn``
+callbacks are delayed by at most this time plus one heartbeat interval.
 """
 ARRIVING_INTERVAL_S: Final = 0.02
 """The minimum interval at which the Raft groups are notified that a large message from a peer is still arriving.
@@ -117,10 +118,10 @@ ARRIVING_INTERVAL_S: Final = 0.02
 It is a fraction of the heartbeat interval.
 """
 LARGE_FRAME_BYTES: Final = 4096
-"""The size from which a completely received frame counts as contact with its sender for all Raft groups.
+"""A received frame of at least this size counts as a sign of life from its sender for all Raft groups.
 
-It is then treated like a large frame that is still arriving, because a series of such frames also delays the other
-groups' heartbeats.
+All groups share one link, so a series of large frames for one group can delay the heartbeats of the others. The same
+rule applies to a large frame that has only partly arrived.
 """
 
 
@@ -132,7 +133,10 @@ class Durable(Disk, Protocol):
         ...
 
     def commit(self) -> object:
-        """Make durable what the groups recorded. Raises ``DiskFull`` (try again) or ``FatalError``."""
+        """Flush the Raft groups' buffered log changes to disk.
+
+        Raises ``DiskFull``, after which the call may be retried, or ``FatalError``.
+        """
         ...
 
 
@@ -154,7 +158,7 @@ class Source(Protocol):
         ...
 
     def overdue_writes(self, proposed_before: float) -> list[OverdueWrite]:
-        """Return the writes in flight that were proposed before that time."""
+        """Return the unfinished writes that were proposed before the time ``proposed_before``."""
         ...
 
     def refuse(self, error: DkvError) -> None:
@@ -162,7 +166,10 @@ class Source(Protocol):
         ...
 
     def next_timer(self, replica: Replica[Any]) -> float:
-        """Return the clock time at which the source needs a turn even if nothing arrives, or ``inf`` for never."""
+        """Return the clock time at which the Raft loop must next run for this source, even without new requests.
+
+        Returns ``inf`` if there is no such time.
+        """
         ...
 
 
@@ -208,7 +215,10 @@ class _Inbound:
 
 
 class _Call:
-    """A callback that waits for the next turn. If its ``group`` is removed first, its ``waiter`` is failed."""
+    """A callback that will run in the next iteration of the Raft loop.
+
+    If the Raft group ``group`` is removed before that, the callback does not run, and ``waiter`` gets an error.
+    """
 
     __slots__ = ("call", "group", "waiter")
 
@@ -267,14 +277,14 @@ class Host:
         self.hit: Hit = pass_by if faults is None else faults.points.hit
         self._groups: dict[GroupId, _HostedGroup] = {}
         self._active: list[_HostedGroup] = []
-        """The groups that take part in the current turn."""
+        """The Raft groups that are processed in the current iteration of the Raft loop."""
         self._up: dict[NodeId, LinkRate] = {}
         self._arriving_at: dict[NodeId, float] = {}
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
         self._awaiting_end: list[asyncio.Future[None]] = []
-        """The futures that are resolved when a turn ends."""
+        """The futures that are resolved when the current iteration of the Raft loop ends."""
         self._needs_next_turn = False
         self._lingers = 0
         """For how many more event loop iterations the next Raft iteration is delayed, to collect more writes."""
@@ -289,7 +299,7 @@ class Host:
         self.flush_times = FlushTimes()
         self._reads_handle: asyncio.Handle | None = None
         self._reading: list[_HostedGroup] = []
-        """The groups whose reads ``_serve_reads`` takes next."""
+        """The Raft groups with pending reads, which the next call of ``_serve_reads`` will process."""
         self.waiters = Waiters(clock, self._loop)
         self.refused_frames: dict[str, int] = {}
         """The number of dropped frames, by reason."""
@@ -300,7 +310,10 @@ class Host:
         Otherwise they run only once every ``AFTER_TURN_INTERVAL_S``.
         """
         self.now_and_then: list[Callable[[], None]] = []
-        """Callbacks like ``after_turn``, except that applying entries does not trigger them."""
+        """Cheap callbacks that run periodically at the end of an iteration of the Raft loop.
+
+        They follow the same rules as ``after_turn``, except that applying entries does not cause an extra run.
+        """
         self._after_turn_due = -NEVER
 
     # ---- groups, frames and link events
@@ -335,18 +348,20 @@ class Host:
             await self._end_of_turn()
 
     def _end_of_turn(self) -> asyncio.Future[None]:
-        """Return a future that resumes its awaiter after one iteration of the Raft loop has ended, before the next
-        begins.
+        """Return a future that is resolved when the current iteration of the Raft loop ends.
 
-        Polling could miss that moment. On a busy node with a slow disk, the gap between two Raft iterations lasts only
-        one iteration of the event loop.
+        The task that awaits it resumes before the next iteration begins. Polling could miss that gap: on a busy node
+        with a slow disk, it lasts only one iteration of the event loop.
         """
         ended = self._loop.create_future()
         self._awaiting_end.append(ended)
         return ended
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
-        """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
+        """Remove a Raft group from this host, and fail its waiting operations with ``error``.
+
+        Once this method returns, nothing accesses the group's files any more.
+        """
         while self._phase is not _IDLE or self._threads.has_work(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
@@ -454,8 +469,9 @@ class Host:
             self._call(group, partial(hosted.replica.peer_up, node, rate))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
-        """Tell all groups and channels that the sending link to ``node`` ended. ``reset`` says that the peer's process
-        closed it.
+        """Tell all Raft groups and channels that the outbound link to ``node`` has been lost.
+
+        ``reset`` is true if the peer closed the connection.
         """
         self._up.pop(node, None)
         self._arriving_at.pop(node, None)
@@ -465,7 +481,7 @@ class Host:
             channel.lost(node)
 
     def peer_lost(self, node: NodeId) -> None:
-        """Tell all groups and channels that the process of ``node`` closed the link on which it sent to this node."""
+        """Tell all Raft groups and channels that ``node`` has closed its link to this node (the inbound link)."""
         for group, hosted in self._groups.items():
             self._call(group, partial(hosted.replica.peer_lost, node))
         for channel in self.channels.values():
@@ -501,11 +517,11 @@ class Host:
         await self._ask(group, "removal of a voter", deadline, partial(self._groups[group].replica.remove_voter, node))
 
     async def transfer(self, group: GroupId, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
-        """Transfer the group's leadership, and return when another leader is known, which need not be ``target``.
+        """Transfer the group's leadership, and return when another node is known to lead. That may not be ``target``.
 
-        The transfer first waits for the entries in flight to commit. With ``drains`` it waits for them until
-        ``deadline``, and otherwise only for one election timeout. All new writes are held back meanwhile, so only
-        transfers requested by an operator use ``drains``.
+        The transfer first waits for the entries in flight to commit, and holds back all new writes meanwhile. Normally
+        it waits for at most one election timeout. With ``drains`` it waits until ``deadline``. Because that can block
+        writes for long, only transfers that an operator requests use ``drains``.
         """
         call = partial(self._groups[group].replica.transfer, target, drain_until=deadline if drains else -NEVER)
         await self._ask(group, "transfer of the leadership", deadline, call)
@@ -563,8 +579,9 @@ class Host:
         self._schedule()
 
     def wake_reads(self, group: GroupId) -> None:
-        """Schedule the pending reads of ``group``. They run on their own, unless a Raft loop iteration is coming
-        anyway.
+        """Schedule serving the pending reads of ``group``.
+
+        If an iteration of the Raft loop is about to run anyway, it serves them. Otherwise they are served without one.
         """
         hosted = self._groups.get(group)
         if not self._has_no_turn:
@@ -600,7 +617,7 @@ class Host:
         return passes < LINGER_PASSES_MAX and now < self._lingers_until
 
     def wake_by(self, due: float, group: GroupId) -> None:
-        """Schedule a turn for ``group`` at ``due`` (clock seconds), unless one comes earlier."""
+        """Make sure that the Raft loop processes ``group`` no later than the clock time ``due``."""
         hosted = self._groups.get(group)
         if hosted is not None and due < hosted.due:
             hosted.due = due
@@ -805,7 +822,9 @@ class Host:
         return due
 
     def clock_changed(self) -> None:
-        """Drop the timer and run a turn, because the clock has jumped or changed its rate."""
+        """React to a jump or a speed change of the clock: cancel the Raft timer, and run the Raft loop once to reset
+        it.
+        """
         self._timer.cancel()
         self.waiters.clock_changed()
         self.wake()

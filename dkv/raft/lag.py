@@ -15,9 +15,9 @@ SILENCE_S: Final = 0.3
 """A gap between the leader's messages counts as an interruption if it exceeds this time, which is three heartbeats."""
 
 BACKLOG_S: Final = 1.0
-"""For how long after a gap in the leader's messages the arriving messages are assumed to be delayed ones.
+"""How long after a gap in the leader's messages the follower assumes that arriving messages are old.
 
-They may have been queued during the whole gap, as happens after a process pause or a broken link.
+After a process pause or a broken link, the first messages to arrive may have been queued for the whole gap.
 """
 
 
@@ -33,9 +33,10 @@ class Lag:
         self._awaited_index = self._latest_index = 0
         self._awaited_at = self._latest_at = -NEVER
         self.backlog_since = NEVER
-        """The start of the recent gap in the leader's messages, since when the latest messages may have been queued.
+        """The earliest time at which the leader's latest messages may have been sent, if they arrived just after a gap.
 
-        It is ``NEVER`` if the latest messages did not follow such a gap.
+        This is the start of that gap, because the messages may have been queued throughout it. It is ``NEVER`` if there
+        was no recent gap.
         """
         self._backlog_ends = -NEVER
 
@@ -53,16 +54,18 @@ class Lag:
             self._awaited_at = now
 
     def deposed(self, commit_index: int, applied_index: int, led_until: float) -> None:
-        """Record this replica's last commit index as leader, when it loses the leadership.
+        """Start tracking the lag when this replica stops being the leader.
 
-        That index was current at ``led_until``. It did not come in a message, so it cannot have been delayed in a
-        queue.
+        Its own ``commit_index`` is recorded as having been up to date at the time ``led_until``. Unlike an index
+        received from a leader, it cannot have been delayed in a queue.
         """
         self.heard(commit_index, applied_index, led_until)
         self.backlog_since = NEVER
 
     def current_at(self, applied_index: int) -> float:
-        """Return the time as of which a state that has applied up to ``applied_index`` is known to be up to date."""
+        """Return the last time at which a state with entries applied up to ``applied_index`` is known to have been
+        current.
+        """
         if applied_index >= self._latest_index:
             return self._latest_at
         if applied_index >= self._awaited_index:

@@ -39,11 +39,13 @@ candidate that is about to win.
 
 
 class Leader:
-    """Decides when appends are sent and to which followers, and tracks the followers' replies.
+    """The leader's side of replication: decides when to send appends and to whom, and tracks the followers' replies.
 
-    ``up`` holds the peers to which this node has a sending link. A *lazy* follower is one at which no client
-    watches, or reads without asking the leader. A busy leader may leave such a follower out of a round of appends
-    (``thrifty_quorum``), and sends it what a linearizable read needs together with the read index.
+    ``up`` holds the peers to which this node has an outbound link.
+
+    A follower is *lazy* if no client watches there or reads its local state. A busy leader may skip a lazy follower in
+    a round of appends (``thrifty_quorum``). If that follower then serves a linearizable read, the leader sends the
+    missing entries together with the read index.
     """
 
     def __init__(
@@ -73,7 +75,10 @@ class Leader:
         self._term_start = 0
         self._sent_index = self._told_commit_index = self._seen_commit_index = 0
         self.must_send_commit_index = False
-        """Whether the followers are to be sent the commit index in the next turn, which should follow at once."""
+        """Whether a new commit index is waiting to be sent to the followers.
+
+        If so, the next iteration of the Raft loop should run at once and send it.
+        """
         self._elected_at = -NEVER
         self._replied_at: dict[NodeId, float] = {}
 
@@ -87,7 +92,7 @@ class Leader:
 
     @property
     def has_committed(self) -> bool:
-        """Whether the first entry of this replica's latest leadership is committed."""
+        """Whether the entry that this replica appended when it last became the leader has been committed."""
         return self._library.commit_index >= self._term_start
 
     def became_leader(self) -> None:
@@ -155,13 +160,19 @@ class Leader:
             )
 
     def send_held_back(self, node: NodeId, index: int) -> None:
-        """Send a follower the entries and the commit index that were held back, and that a read at ``index`` needs."""
+        """Send the follower ``node`` what it needs to serve a read at ``index``, if the leader has been skipping it.
+
+        That is the entries that were held back, and the current commit index.
+        """
         is_held_back = node in self._lazy_followers or index > self._told_commit_index
         if is_held_back and not self._outbox.has_told(node, index):
             self._library.replicate_to(node)
 
     def lost(self, node: NodeId) -> None:
-        """Note that the link to ``node`` is gone. The other followers may now be needed, so none is left out."""
+        """Record that the link to the follower ``node`` is down.
+
+        The leader stops skipping followers when it sends appends, because any of them may now be needed for a majority.
+        """
         self._thrifty_quorum.lost(node)
         self._include_all()
 
@@ -178,8 +189,8 @@ class Leader:
     def send(self, node: NodeId, message: AppendEntries | SnapshotNotice) -> None:
         """Queue an append or a snapshot notice that pysyncobj has produced, and apply flow control.
 
-        pysyncobj keeps producing appends until it has covered the whole log. So this method stops it when the peer's
-        window is full, or when the peer needs a snapshot first.
+        pysyncobj has no flow control, and would produce appends for the whole rest of the log. This method stops it
+        when too much data is in flight to the peer, or when the peer needs a snapshot first.
         """
         if isinstance(message, SnapshotNotice):
             self._outbox.notify(node, message)
@@ -193,8 +204,9 @@ class Leader:
                 self._outbox.put(node, ReadProbe(message.term, RECEIPT + self._outbox.sent_index(node)))
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
-        """Record a reply to an append and pass it to pysyncobj, if it is of this term and from a connected voter or
-        learner.
+        """Record a follower's reply to an append, and pass it to pysyncobj.
+
+        The reply is ignored unless it is from the current term, and its sender is a connected voter or learner.
         """
         audience = [sender] if sender in self._up and (sender in self._log.voters or sender in self._learners) else []
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
@@ -243,7 +255,10 @@ class Leader:
         return self._outbox.window(node).fills_link(self._library.commit_index)
 
     def on_receiving(self, sender: NodeId) -> None:
-        """Note that a peer still follows this leader, although a large message to it delays its replies."""
+        """Handle a follower's message that it is still receiving a large message from this leader.
+
+        This counts as contact with the follower, whose normal replies are delayed meanwhile.
+        """
         if sender in self._up and (sender in self._log.voters or sender in self._learners):
             self._replied_at[sender] = self._clock.now()
             self._library.heard(sender)
@@ -258,9 +273,10 @@ class Leader:
         return any(replied_at > since and self._fills_link(node) for node, replied_at in self._replied_at.items())
 
     def can_only_commit(self, sender: NodeId, reply: AppendReply) -> bool:
-        """Return whether ``reply`` can at most advance the commit index, and requires no further sending.
+        """Return whether the only possible effect of ``reply`` is to advance the commit index.
 
-        ``Library.may_commit`` then says whether a tick is needed.
+        That is the case if the append succeeded and no more data is waiting to be sent to that follower. The caller can
+        then skip the tick, unless ``Library.may_commit`` is true.
         """
         return reply.success and not self._outbox.is_waiting(sender)
 
@@ -381,10 +397,10 @@ class LeadershipTransfer:
     ever catch up. If no other leader is known within one election timeout, the transfer is abandoned and this replica
     stays the leader. The callback ``finish(ticket, error or None)`` reports the outcome.
 
-    On a slow link, committing the entries in flight may by itself take longer than an election timeout. A transfer
-    requested by an operator therefore waits for them, until ``drain_until``. The target then gets the same amount of
-    time again to catch up, because its link may be the slower one. A transfer to a target that is down or far behind
-    does not wait, because the held writes would time out for nothing.
+    On a slow link, even the entries that are already in flight may need more than an election timeout to commit. A
+    transfer requested by an operator therefore waits for them, until the time ``drain_until``. It then allows the
+    target as long again to catch up, because the target's link may be slower than the others. It does not wait if the
+    target is down or far behind, because that would only make the held writes time out.
     """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
@@ -434,10 +450,10 @@ class LeadershipTransfer:
         transfer.deadline = max(transfer.deadline, extended)
 
     def step(self, now: float, *, is_committed: bool = True) -> None:
-        """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline.
+        """Advance the leadership transfer: send TimeoutNow to the target as soon as it has caught up.
 
-        ``is_committed`` says whether the whole log is committed. TimeoutNow is not sent before that, so that no write
-        ends with an unknown outcome.
+        The transfer ends when another leader is known, or at its deadline. ``is_committed`` says whether the whole log
+        is committed. TimeoutNow is delayed until then, so that no write is left with an unknown outcome.
         """
         transfer = self._transfer
         if transfer is None:

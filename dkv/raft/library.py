@@ -121,7 +121,7 @@ class Library:
         self._clock = clock
         self._ticked_at = clock.now()
         self._has_new_input = True
-        """Whether pysyncobj has received input since its last tick that it will only act on in a tick."""
+        """Whether pysyncobj has received input that it will only process in its next tick."""
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
         self._log = log
@@ -156,7 +156,9 @@ class Library:
 
     @property
     def heartbeat_due(self) -> float:
-        """The time of a leader's next heartbeat: one period after a tick or ``replicate`` last sent appends."""
+        """The time at which a leader's next heartbeat is due, which is one heartbeat period after it last
+        sent appends.
+        """
         return float(self._engine._SyncObj__newAppendEntriesTime)
 
     @property
@@ -164,7 +166,9 @@ class Library:
         return {node.id for node in self._engine.otherNodes}
 
     def may_commit(self) -> bool:
-        """Whether a leader's next tick would find a majority for an entry that is not committed yet."""
+        """Return whether a majority now has an entry that is not committed yet, so that the leader's next tick would
+        commit it.
+        """
         index = self.commit_index
         holders = 1
         if index >= self._log.last_index:
@@ -203,8 +207,9 @@ class Library:
             self._engine.doTick(0)
 
     def commit(self) -> None:
-        """On the leader, let pysyncobj commit and apply entries, with a tick that neither appends nor sends a
-        heartbeat.
+        """On the leader, make pysyncobj commit and apply the entries that a majority has.
+
+        This runs a pysyncobj tick, but keeps it from appending proposals or sending a heartbeat.
         """
         if self._engine._SyncObj__commandsQueue._FastQueue__queue:
             return  # The last tick ran out of time for these proposals, and this one would append them.
@@ -237,16 +242,19 @@ class Library:
     def continue_after(self, node: NodeId, index: int) -> None:
         """Make pysyncobj's next append to ``node`` start after ``index``.
 
-        pysyncobj's own position is wrong in two cases. First, it assumes that every entry that it produced was sent. If
-        flow control held some back, the next append would leave a gap, and the peer would refuse that append and all
-        later ones. Second, on each acknowledgement it goes back to the acknowledged index, although the later entries
-        are already in flight.
+        The next index that pysyncobj tracks by itself is wrong in two cases:
+
+        - It assumes that every entry that it produced was sent. If flow control held some back, the next append would
+          leave a gap, and the peer would refuse that append and all later ones.
+        - After each acknowledgement it goes back to the acknowledged index, and would resend entries that are already
+          in flight.
         """
         self._engine._SyncObj__raftNextIndex[Peer(node)] = index + 1
 
     def heard(self, node: NodeId) -> None:
-        """Mark ``node`` as having answered now, for pysyncobj's check that makes a leader without a majority
-        step down.
+        """Tell pysyncobj that ``node`` has just answered.
+
+        pysyncobj makes a leader step down if a majority of the voters has not answered recently.
         """
         self._engine._SyncObj__lastResponseTime[Peer(node)] = self._clock.now()
 

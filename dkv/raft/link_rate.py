@@ -1,11 +1,12 @@
 """Measures a link's speed from its appends, and limits the bytes in flight to a follower that is catching up.
 
-All Raft groups and forwarded requests share one connection to a peer, so catch-up data that is queued there delays
-them. The limit is the measured throughput times the time that an append is allowed to take. At 2.5 MB/s, with 10 ms for
-the fastest append, that is 2.5 MB/s * (3 * 10 ms + 50 ms) = 200 kB.
+All Raft groups and forwarded requests share one connection to a peer, so queued catch-up data delays them all. The
+limit is the measured throughput times the time that an append is allowed to take (``target_s``). For example, at 2.5
+MB/s and with 10 ms for the fastest append, it is 2.5 MB/s * (3 * 10 ms + 50 ms) = 200 kB.
 
-The groups also share the measurement. With separate measurements, they would mistake each other's queues for latency,
-and keep raising their limits. This module does no I/O, and it affects only speed, not correctness.
+All groups share one measurement per link. If each group measured separately, it would mistake the other groups' queued
+data for latency, and they would all keep raising their limits. This module does no I/O, and it affects only speed, not
+correctness.
 """
 
 from __future__ import annotations
@@ -25,31 +26,43 @@ FIRST_BYTES_PER_S: Final = 1e6
 """The throughput that is assumed for a link that has not been measured yet: about 10 Mbit/s."""
 
 GROWTH_FACTOR: Final = 4
-"""The limit on bytes in flight grows to at most this multiple of the bytes that were actually in flight on the link.
+"""Restricts how fast a link's limit on bytes in flight may grow.
 
-Growth is restricted because the timing of small appends says little about the link's bandwidth.
+The new limit is at most this many times the bytes that were in flight during the measurement. The timing of small
+appends says too little about the link's bandwidth to justify more.
 """
 
 QUEUE_S: Final = 0.05
-"""The queueing delay that a follower's catch-up may cause on a link without latency. It covers busy nodes' jitter."""
+"""The extra queueing delay that sending the log to a lagging follower may cause on a link.
+
+On a link with noticeable latency, more is allowed (see ``target_s``). The value is large enough that the timing jitter
+of busy nodes is not mistaken for queueing.
+"""
 
 IDLE_S: Final = 2.0
-"""If a link's limit on bytes in flight has not been needed for this long, it is measured anew, as in TCP (RFC 7661)."""
+"""A link's measured limit on bytes in flight is discarded if it has not been needed for this long.
+
+The link is then measured again, as TCP does after an idle period (RFC 7661).
+"""
 
 
 def target_s(took_s: float, size_bytes: int) -> float:
-    """Return how long an append is allowed to take, given that one of ``size_bytes`` took ``took_s`` on an idle link.
+    """Return how long an append may take on a link before the link counts as having too much data queued.
 
-    Even on an idle link, an append may have to wait for a running iteration of the Raft loop at each end. So twice the
-    latency is added. For a large append, only part of its time counts as latency, because the rest may be transmission
-    time.
+    The arguments are a reference measurement: an append of ``size_bytes`` took ``took_s`` on the idle link. The result
+    is that time, plus twice the link's latency, plus ``QUEUE_S``. The latency is added because an append may have to
+    wait for a running iteration of the Raft loop at each end. If the reference append was large, only part of its time
+    counts as latency, since the rest may be transmission time.
     """
     latency_s = took_s * min(1.0, FIRST_LIMIT_BYTES / size_bytes)
     return took_s + 2 * latency_s + QUEUE_S
 
 
 class LinkRate:
-    """The measured speed of one connection. ``limit_bytes`` applies to each group that catches up over it."""
+    """The measured speed of the connection to one peer.
+
+    ``limit_bytes`` is how many bytes each Raft group may have in flight while it helps that peer catch up.
+    """
 
     def __init__(self) -> None:
         self.limit_bytes = FIRST_LIMIT_BYTES
@@ -57,7 +70,11 @@ class LinkRate:
         self._target_s = NEVER
         self._expires_at = NEVER
         self._drained_at = -NEVER
-        """The time from which new appends no longer queue behind those sent before the limit was last lowered."""
+        """The time at which the limit on bytes in flight was last lowered.
+
+        Appends sent before this time may have waited in a longer queue, so their timing overstates the latency of the
+        link.
+        """
 
     def expire(self, now: float) -> None:
         """Drop an outdated measurement. Call before sending."""

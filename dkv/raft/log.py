@@ -1,9 +1,11 @@
-"""The Raft log in memory, kept in step with its buffered writes to disk, and the voters that it implies.
+"""The Raft log in memory, and the set of voters that results from its configuration entries.
 
-The log always holds at least two entries, its *base*: ``contracts.GENESIS``, or two entries that a checkpoint covers.
-Every change goes to the ``GroupLog`` at once and becomes durable with the node's next commit to disk. The voters follow
-from the configuration entries, committed or not: a configuration counts from the moment it is in the log (Raft §6,
-thesis §4.1).
+Every change is passed to the ``GroupLog`` at once, and becomes durable with the node's next commit to disk. The log
+always holds at least two entries, called its *base*. They are either ``contracts.GENESIS``, or the last two entries
+that a checkpoint covers.
+
+A configuration entry changes the voters as soon as it is in the log, even before it is committed (Raft §6, thesis
+§4.1).
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class Log:
     """A replica's entries ``first_index .. last_index``, without gaps, with its term, vote and commit index."""
 
     def __init__(self, disk: GroupLog, state: LoggedState) -> None:
-        """``state`` is what ``disk.load()`` returned."""
+        """Build the in-memory log from ``state``, which must be the result of ``disk.load()``."""
         self._disk = disk
         self.entries: list[Entry] = list(state.entries)
         assert len(self.entries) >= 2, f"a log has at least its two base entries, this one has {len(self.entries)}"
@@ -86,8 +88,9 @@ class Log:
         return self.entries[offset]
 
     def entries_from(self, index: int, size_bytes: int) -> list[Entry]:
-        """Return the entries from ``index`` on, up to and including the one at which their total size reaches
-        ``size_bytes``.
+        """Return about ``size_bytes`` of consecutive entries, starting at ``index``.
+
+        The entry that reaches the size limit is included, so the total may exceed it.
         """
         begin = index - self.first_index
         assert 0 <= begin < len(self.entries), f"{index} is not in {self.first_index}..{self.last_index}"
@@ -131,7 +134,10 @@ class Log:
             self.voters = self.voters_at(entry.index)
 
     def truncate_from(self, index: int) -> None:
-        """Drop the entries from ``index`` on. They conflict with a later leader's, so they are never committed ones."""
+        """Drop the entries from ``index`` on, because they conflict with a newer leader's log.
+
+        Committed entries never conflict, so they are never dropped.
+        """
         if index > self.last_index:
             return
         assert index > self.commit_index, f"truncation at {index} would drop committed entries ({self.commit_index})"

@@ -1,9 +1,11 @@
 """Changes the voters one at a time, and lets new voters catch up as learners first (thesis §4.1, §4.2.1).
 
-Single-server changes are safe only under two conditions. First, a change may begin only after the previous one is
-committed. pysyncobj's check of this never takes effect, so this module enforces it. Second, the leader must have
-committed an entry of its own term (the erratum to thesis §4.1). pysyncobj's check of this works, and a change that it
-refuses is proposed again.
+Changing one voter at a time is safe only under two conditions:
+
+- The previous change must be committed. pysyncobj has a check for this, but it never takes effect, so this module
+  enforces the rule.
+- The leader must have committed an entry of its own term (the erratum to thesis §4.1). pysyncobj enforces this
+  correctly. If it refuses a change for that reason, this module proposes the change again.
 """
 
 from __future__ import annotations
@@ -24,8 +26,8 @@ from dkv.raft.status import PeerProgress
 CAUGHT_UP_ENTRIES: Final = 8
 """A learner counts as caught up when it is at most this many entries behind the commit index.
 
-This does not apply if those entries are large relative to its link's speed. The value is a few rounds of appends, so
-the learner receives the remaining entries before its promotion to voter is committed.
+The entries must also be small enough for its link to carry them quickly. The value corresponds to a few rounds of
+appends, so the learner receives the remaining entries before its promotion to voter is committed.
 """
 
 FOREVER: Final = float("inf")
@@ -82,10 +84,11 @@ class Learners:
 
 
 class _Joiner:
-    """A learner that is to become a voter.
+    """A learner (a peer that receives the log but has no vote) that will become a voter once it has caught up.
 
-    Under load, a distant learner always lacks the entries of one round trip. So its progress is also measured in
-    *rounds*, each of which ends when the learner has all that was committed at its start (thesis §4.2.1).
+    Under load, a distant learner is always behind by the entries of one round trip, so counting missing entries is not
+    enough. Its progress is also measured in *rounds* (thesis §4.2.1). A round ends when the learner has all entries
+    that were committed when the round began.
     """
 
     def __init__(self, ticket: Ticket, commit_index: int, now: float) -> None:
@@ -166,8 +169,10 @@ class Changes:
 
     @property
     def node(self) -> NodeId | None:
-        """The node that the pending change adds or removes. Without one, the new node that has waited
-        longest, or None.
+        """The node that the current membership change adds or removes.
+
+        If no change is being committed, this is the new node that has been catching up the longest, or None if there is
+        none.
         """
         return next(iter(self._joiners), None) if self._change is None else self._change.node
 

@@ -14,9 +14,12 @@ import msgspec
 from dkv.raft.contracts import Entry
 
 REGULAR = 0
-"""The first byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``), if it is a payload for the state machine."""
+"""The type byte of a log entry that holds a payload for the state machine.
+
+The type byte is the first byte of the entry's command (pysyncobj's ``_COMMAND_TYPE``).
+"""
 NO_OP = 1
-"""The first byte of the command in a new leader's first entry."""
+"""The type byte of the empty log entry that a new leader appends first."""
 CONFIGURATION = 2
 """The first byte of a command that changes the voters."""
 
@@ -32,11 +35,12 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", g
 
 
 class AppendEntries(_Message, frozen=True, tag=1):
-    """The leader's entries that follow (``previous_index``, ``previous_term``), and its commit index.
+    """The leader's message with new log entries and its commit index. The entries follow ``previous_index``.
 
-    ``quiet`` marks a message without entries that the receiver answers only if it refuses it. ``acknowledged_index`` is
-    the last index that the receiver has acknowledged to this leader, which lets the receiver notice that it has lost
-    entries. It is set in the first message on a link and after a refusal, and is 0 otherwise.
+    ``quiet`` may be set on a message without entries. The follower then replies only if it rejects the message.
+
+    ``acknowledged_index`` is the last index that the follower has acknowledged to this leader. It lets the follower
+    notice that it has lost entries. It is set in the first message on a link and after a rejection, and is 0 otherwise.
     """
 
     previous_index: Number
@@ -50,9 +54,10 @@ class AppendEntries(_Message, frozen=True, tag=1):
 class AppendReply(_Message, frozen=True, tag=2):
     """A follower's answer to ``AppendEntries`` or ``SnapshotNotice``.
 
-    ``success`` says that the follower's log equals the leader's before ``next_index``. ``reset`` asks the leader to
-    resend from ``next_index`` on. ``lazy`` says that no client watches at this follower or reads its local state. A
-    busy leader may then skip this follower in some rounds of appends (``thrifty_quorum``).
+    - ``success``: the follower's log matches the leader's up to, but not including, ``next_index``.
+    - ``reset``: the leader should resend the entries from ``next_index`` on.
+    - ``lazy``: no client watches at this follower or reads its local state. A busy leader may then skip the follower in
+      some rounds of appends (``thrifty_quorum``).
     """
 
     next_index: Number
@@ -115,18 +120,20 @@ class ReadProbeReply(_Message, frozen=True, tag=10):
 class Receiving(_Message, frozen=True, tag=10):
     """A follower's signal that it is alive and still receiving a large message from the leader.
 
-    On the wire it is a ``ReadProbeReply`` for round 0, which confirms no read. That form was chosen because a leader of
-    version 0.14 or older ignores it, whereas any ``AppendReply`` would make that leader send another window of entries.
+    It is encoded as a ``ReadProbeReply`` with the round number 0, which confirms no read. A leader of version 0.14 or
+    older ignores such a reply. An ``AppendReply`` could not be used, because it would make such a leader send more
+    entries.
     """
 
     round: Number = 0
 
 
 class Receipt(_Message, frozen=True, tag=10):
-    """A follower's signal, for flow control, that it has received the append that ends at ``index``.
+    """A follower's signal that it has received the log entries up to ``index``. It is used only for flow control.
 
-    On the wire it is the ``ReadProbeReply`` to a probe for round ``RECEIPT + index``, so followers send it without
-    waiting for a disk flush. It confirms no read.
+    The leader requests it with a ``ReadProbe`` whose round number is ``RECEIPT + index``, and it is encoded as the
+    ``ReadProbeReply`` to that probe. Followers answer probes without waiting for a disk flush, so a receipt arrives
+    sooner than an ``AppendReply``. It confirms no read.
     """
 
     round: Number
@@ -143,27 +150,40 @@ class ReadIndexRequest(_Message, frozen=True, tag=11):
 
 
 class ReadIndexReply(_Message, frozen=True, tag=12):
-    """The leader's read index: every write acknowledged before the request arrived lies at or before ``index``."""
+    """The leader's answer to a ``ReadIndexRequest``.
+
+    ``index`` covers every write that was acknowledged before the request arrived. The follower may serve its reads once
+    it has applied the log up to that index.
+    """
 
     ticket: Number
     index: Number
 
 
 class SnapshotNotice(_Message, frozen=True, tag=13):
-    """Tells a follower to pull a snapshot, because the leader's log no longer has the follower's next entry. Also
-    counts as a heartbeat.
+    """Tells a follower to download a snapshot, because the leader's log no longer has the entries that it needs.
+
+    The message also counts as a heartbeat.
     """
 
 
 class SnapshotPull(_Message, frozen=True, tag=14):
-    """Asks for the bytes from ``offset`` on of the checkpoint at ``index``. Index 0 means the newest checkpoint."""
+    """A follower's request for the next chunk of a snapshot.
+
+    ``index`` identifies the leader's checkpoint by its log index, and 0 selects the newest one. ``offset`` is the
+    position in that file at which the chunk should start.
+    """
 
     index: Number
     offset: Number
 
 
 class SnapshotChunk(_Message, frozen=True, tag=15):
-    """The bytes at ``offset`` of the checkpoint at ``index``. ``size_bytes`` is the size of the whole checkpoint."""
+    """One chunk of a snapshot.
+
+    ``index`` identifies the checkpoint by its log index. ``offset`` is the chunk's position in that file, and
+    ``size_bytes`` is the size of the whole file.
+    """
 
     index: Number
     offset: Number
@@ -191,10 +211,10 @@ WireMessage = (
 Message = WireMessage | Receiving | Receipt
 
 RECEIPT: Final = 2**62
-"""The offset that marks a ``ReadProbe`` as a request for a delivery receipt instead of a read confirmation.
+"""The base of the round numbers that turn a ``ReadProbe`` into a request for a delivery receipt.
 
-The leader sends a probe for round ``RECEIPT + index`` right after the append that ends at ``index``. The follower's
-reply is decoded as a ``Receipt``.
+Right after an append that ends at ``index``, the leader sends a probe with the round number ``RECEIPT + index``. The
+follower's reply is decoded as a ``Receipt``. It shows that the append has arrived, and confirms no read.
 """
 
 OF_READS = (ReadProbe, ReadProbeReply, Receiving, ReadIndexRequest, ReadIndexReply)

@@ -8,12 +8,16 @@ PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
 """The limit of an entry's payload. A batch or a command has at most 2 MiB, and a step of sharding may be larger."""
 
 JOURNAL_BYTES = 2 * 1024 * 1024
-"""The default and maximum size of the journal, the file in which recent commits are written first.
+"""The default and maximum size of the journal, the file to which each disk commit is written first.
 
-It has room for 256 small commits, so that fewer than one commit in a hundred also has to write a log segment file.
+Entries are later moved from the journal to log segment files. The journal has room for 256 small commits, so fewer than
+one commit in a hundred also has to write a segment file.
 """
 JOURNAL_STEP_BYTES = 32 * 1024
-"""The journal's size must be a multiple of this value, which gives each half of the journal four disk blocks."""
+"""The size of the journal file must be a multiple of this value.
+
+The journal consists of two halves, and this value is four disk blocks for each half.
+"""
 
 SEGMENT_BYTES_MIN = 128 * 1024
 """The default of ``segment_bytes_min``, the size below which a log segment file is merged into the next one.
@@ -22,10 +26,16 @@ Without merging, a single writing client would leave a small file behind every 2
 """
 
 LOG_SHARE = 0.5
-"""The log of a large state grows to this share of the state's size before a checkpoint, unless memory is short."""
+"""For a large state, a checkpoint is due when the log has grown to this fraction of the state's size.
+
+A node that is low on memory uses a smaller fraction.
+"""
 
 CHECKPOINT_LAG_MAX = 0.5
-"""The upper limit of ``Options.checkpoint_lag``. The log that a restart has to replay grows by the same fraction."""
+"""The upper limit of ``Options.checkpoint_lag``, the fraction by which a node postpones its checkpoints.
+
+Postponing them lengthens the log that must be replayed after a restart by the same fraction.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,20 +54,28 @@ class Options:
     check_quorum_s: float = 1.2
     """A leader steps down when no majority has answered it for this long (thesis §6.2)."""
     leader_lost_jitter_s: float = 0.05
-    """When the leader's process closes its links, followers wait a random time up to this, to avoid a split vote."""
+    """The maximum random delay before a follower starts an election, after the leader has closed its links.
+
+    The delay keeps the followers from campaigning at the same moment and splitting the vote.
+    """
     append_bytes: int = 4 * 1024 * 1024
     """The size limit of the entries in one message. An entry is never split, so the last one may exceed it."""
     window_bytes: int = 8 * 1024 * 1024
-    """Sending to a peer pauses while this many bytes of entries are unacknowledged: two full appends. A catch-up over a
-    slow link uses less (``link_rate``).
+    """The flow control window: sending to a peer pauses while this many bytes of entries are unacknowledged.
+
+    The default is two appends of the maximum size. A follower that catches up over a slow link gets a smaller window
+    (``link_rate``).
     """
     spare_s: float = 0.08
     busy_rounds: int = 16
-    """The number of consecutive rounds of messages, each within half a heartbeat of the last, that make a leader busy.
+    """How many rounds of messages a leader must send in quick succession to count as busy.
 
-    A busy leader sends to the followers that it does not need for a majority only once every ``spare_s`` (see
-    ``thrifty_quorum``). A ``spare_s`` of 0 turns this off. If a needed follower stalls, a round waits a quarter of
-    ``spare_s`` for it, which is about ten rounds of a saturated leader.
+    Each round must follow the previous one within half a heartbeat interval. A busy leader sends each round only to the
+    followers that it needs for a majority (see ``thrifty_quorum``). It updates the other followers once every
+    ``spare_s``. A ``spare_s`` of 0 turns this off.
+
+    If a needed follower stalls, the leader waits a quarter of ``spare_s`` before it turns to the others. A saturated
+    leader sends about ten rounds in that time.
     """
     apply_s: float = 0.02
     """The minimum interval at which a follower applies committed entries while no client reads there.
@@ -71,37 +89,41 @@ class Options:
     """The number of log entries after which a checkpoint is due. It is also due after ``checkpoint_bytes`` of log.
 
     For a large state, the byte limit rises to half the size of the last checkpoint. Each checkpoint writes the whole
-    state, so with that limit checkpoints write at most twice as many bytes as the log does. The whole log since the
-    last checkpoint is kept in memory, and is replayed at the next start.
+    state, so this keeps the checkpoints' disk traffic to at most twice that of the log. On the other hand, the whole
+    log since the last checkpoint is kept in memory, and is replayed at the next start.
     """
     checkpoint_scaling: float = 1.0
-    """The factor by which the extra entries allowed for a large state are added to ``checkpoint_entries``.
+    """How strongly the number of log entries between two checkpoints grows with the size of the state.
 
-    ``state.spare_entries`` computes those extra entries. They keep small writes from rewriting a large state too often.
-    If a configuration file sets ``checkpoint_entries``, the default of this factor is 0.
+    A checkpoint is due after ``checkpoint_entries`` plus this factor times ``state.spare_entries``. The extra entries
+    keep small writes from causing a large state to be rewritten too often. If a configuration file sets
+    ``checkpoint_entries``, this factor defaults to 0, which turns the growth off.
     """
     checkpoint_lag: float = 0.0
-    """The fraction, from 0 to ``CHECKPOINT_LAG_MAX``, by which this node raises ``checkpoint_entries`` and
-    ``checkpoint_bytes``. See ``staggered``.
+    """The fraction by which this node raises its thresholds ``checkpoint_entries`` and ``checkpoint_bytes``.
+
+    It ranges from 0 to ``CHECKPOINT_LAG_MAX``. Nodes use different values, so that they do not all write their
+    checkpoints at the same time (see ``staggered``).
     """
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
-    """The maximum size of the log that is kept after a checkpoint has made it redundant.
+    """How many bytes of log entries are kept after a checkpoint has made them redundant.
 
-    Keeping it lets a peer that was briefly away catch up without a snapshot. At most ``keep_entries`` entries are kept.
-    If the state is smaller than this value, the limit is the state's size instead, but at least a quarter of this
-    value.
+    They let a peer that was briefly away catch up without a snapshot. At most ``keep_entries`` entries are kept. For a
+    small state the limit is lower: it is the state's size, clamped between a quarter of this value and this value.
     """
     catch_up_bytes: int = 256 * 1024 * 1024
-    """How much additional already checkpointed log is kept for a peer that is downloading a snapshot.
+    """How many extra bytes of old log entries a leader keeps for a peer that is downloading a snapshot.
 
-    If the state is larger than this value, the state's size is used instead. The default covers ten seconds of
-    continuous writes of large values on two cores.
+    The peer will need the entries that follow the snapshot, even if a newer checkpoint covers them. If the state is
+    larger than this value, the state's size is the limit instead. The default covers ten seconds of continuous writes
+    of large values on two cores.
     """
     catch_up_bytes_min: int = 0
-    """The minimum to which a node that is low on memory reduces ``catch_up_bytes``.
+    """The lower bound for ``catch_up_bytes``, which a node reduces when it is low on memory.
 
-    If a configuration file sets ``catch_up_bytes``, that value is also the default of this one.
+    If a configuration file sets ``catch_up_bytes``, this bound defaults to the same value, so that the setting is not
+    reduced.
     """
     snapshot_chunk_bytes: int = 256 * 1024
     """The base size of one chunk of a snapshot transfer.
@@ -125,7 +147,10 @@ class Options:
     journal_bytes: int = JOURNAL_BYTES
     """The size of the journal that a new data directory gets. An existing one keeps its size."""
     segment_bytes_min: int = SEGMENT_BYTES_MIN
-    """A segment with fewer live (untrimmed) bytes than this is merged into the next new one."""
+    """A log segment file with less live data than this is merged into the next segment that is written.
+
+    Live data is the entries that have not been trimmed from the log.
+    """
 
     def __post_init__(self) -> None:
         assert self.heartbeat_s * 3 < self.election_timeout_min_s < self.election_timeout_max_s, (
@@ -146,9 +171,9 @@ class Options:
 def staggered(options: Options, name: str) -> Options:
     """Return ``options`` with a ``checkpoint_lag`` derived from the node's name, unless one is set already.
 
-    All nodes have the same log. If they all wrote their checkpoints at the same index, no majority would be left that
-    answers at full speed. The name is mapped by Fibonacci hashing (Knuth 6.4), which spreads consecutive names such as
-    n1, n2 and n3 evenly.
+    The lag makes the nodes write their checkpoints at different times. Without it they would all do so at the same log
+    index, and no majority would be answering at full speed. The name is mapped to a lag by Fibonacci hashing (Knuth
+    6.4), which spreads consecutive names such as n1, n2 and n3 evenly.
     """
     if options.checkpoint_lag:
         return options
@@ -157,10 +182,11 @@ def staggered(options: Options, name: str) -> Options:
 
 
 def shared(options: Options, groups: int) -> Options:
-    """Return the options for one of ``groups`` Raft groups, scaled so that all their logs together are as large as one.
+    """Return the options for one Raft group on a node that has ``groups`` of them.
 
-    With several groups, the total of ``checkpoint_bytes`` is reduced to three quarters. The reason is that the groups
-    share their log files, which therefore also hold entries that some groups have already trimmed.
+    The size limits are divided among the groups, so that their logs together are no larger than a single group's log
+    would be. With several groups, ``checkpoint_bytes`` is reduced by a further quarter. This allows for dead space: the
+    groups share their log files, so the files also hold entries that some groups have already trimmed.
     """
     total_bytes = options.checkpoint_bytes if groups == 1 else options.checkpoint_bytes * 3 // 4
     return replace(

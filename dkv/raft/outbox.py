@@ -18,25 +18,26 @@ from dkv.raft.window import Window
 from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
-"""The maximum time between two replies from a follower that has caught up.
+"""The longest time for which a leader lets an up-to-date follower go without replying.
 
-Half of ``check_quorum_s`` is used instead if that is less. The heartbeats in between ask for no reply, which saves an
-idle node with six groups a quarter of its work. The value is well below a second, because a leadership is transferred
-only to a follower that has replied within the last second (``status.CAUGHT_UP_CONTACT_S``).
+Heartbeats within this time ask for no reply, which saves an idle node with six groups a quarter of its work. If half of
+``check_quorum_s`` is shorter, that is used instead. The value is well below a second, because a leadership is
+transferred only to a follower that has replied within the last second (``status.CAUGHT_UP_CONTACT_S``).
 """
 
 APPENDS_PER_WINDOW: Final = 4
-"""The minimum number of appends that must fit into a peer's flow control window, which limits merging of appends.
+"""Appends to a peer are merged only as long as this many of them still fit into its flow control window.
 
-The link can then carry one append while the follower flushes another to disk.
+With several appends in flight, the link can carry one while the follower flushes another to disk.
 """
 
 
 @dataclass(slots=True)
 class Outflow:
-    """What the leader has sent to one peer, so that it sends no entry twice and keeps to the ``window``.
+    """A leader's record of what it has sent to one peer.
 
-    The record of what was sent is cleared by a reply with ``reset``, by a new link and by a new term.
+    The leader uses it to avoid sending an entry twice, and to stay within the flow control ``window``. The record is
+    cleared when the peer asks for a resend (``reset``), when the link is reconnected, and in a new term.
     """
 
     window: Window
@@ -44,7 +45,10 @@ class Outflow:
     sent_index: int = -1
     """The last index that was sent on this link in ``term``."""
     is_waiting: bool = False
-    """Whether the flow control window was full at the last append, so the next acknowledgement should trigger more."""
+    """Whether more data is waiting to be sent to this peer, because its flow control window was full.
+
+    If so, the peer's next acknowledgement should trigger another append.
+    """
     told_commit_index: int = -1
     """The commit index that was last sent on this link."""
     paused_until: float | None = None
@@ -67,11 +71,11 @@ class Outflow:
     def admit(self, message: AppendEntries, now: float) -> AppendEntries:
         """Apply flow control to an append, record it as in flight, and return the message to send.
 
-        While the window is full, the entries are removed, which leaves a heartbeat. That heartbeat always asks for a
-        reply, because otherwise lost messages could keep the window full forever.
+        If the flow control window is full, the entries are removed from the message, which turns it into a heartbeat.
+        Such a heartbeat always asks for a reply, because otherwise lost messages could keep the window full forever.
 
-        If the window is not full, a message without entries is marked ``quiet`` (needing no reply) if it carries a new
-        commit index, or if the peer has just replied. Any other heartbeat asks for a reply.
+        If the window is not full, a message without entries needs no reply (is marked ``quiet``) in two cases: it
+        carries a new commit index, or the peer has just replied.
         """
         self.is_waiting = self.window.is_full(message.commit_index)
         if self.is_waiting:
@@ -96,7 +100,10 @@ def size_bytes(entries: list[Entry]) -> int:
 
 
 def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> AppendEntries | None:
-    """Join two appends into one. None unless the second continues the first and both fit into ``bytes_max``."""
+    """Merge two consecutive AppendEntries messages into one.
+
+    Returns None if ``second`` does not continue where ``first`` ends, or if together they exceed ``bytes_max``.
+    """
     if first.term != second.term or first.previous_index + len(first.entries) != second.previous_index:
         return None
     if size_bytes(first.entries) + size_bytes(second.entries) > bytes_max:
@@ -125,7 +132,10 @@ class Outbox:
         self.full_windows = 0
 
     def put(self, node: NodeId, message: Message) -> None:
-        """Queue a message that is not an append. Later appends are not merged past it, so the order is kept."""
+        """Queue a message other than AppendEntries for ``node``.
+
+        Appends that are queued after this message are not merged with those queued before it, so the order is kept.
+        """
         self._last_append.pop(node, None)
         self._messages.append((node, message))
 
@@ -255,7 +265,7 @@ class Outbox:
         self._last_append = {}
 
     def forget_sent(self) -> None:
-        """Forget what was sent and acknowledged, at the start of a new leadership."""
+        """Reset the records of what each peer was sent and has acknowledged. Call this on becoming the leader."""
         self._acknowledged = {}
         for flow in self._flows.values():
             flow.forget()

@@ -1,8 +1,9 @@
-"""Throttles the writes of a sharded node that is short of CPU: all its groups propose together, once per period.
+"""Throttles the writes on a node of a sharded cluster that is short of CPU, so that they form larger batches.
 
-With many Raft groups the entries are small, and one entry with its fsyncs costs as much as a dozen sets. If the node
-has to wait for a CPU anyway, writes lose no time by waiting here instead, and they form larger batches. A node with
-spare CPU time is never throttled. Reads, votes and the steps of transactions are never throttled either.
+With many Raft groups the entries are small, and one entry with its fsyncs costs as much as a dozen sets. A throttled
+node therefore lets all its groups propose together, once per period. This adds no delay, because the writes would
+otherwise spend that time waiting for a CPU. A node with spare CPU time is never throttled. Reads, votes and the steps
+of transactions are never throttled either.
 
 The ``Host`` has one ``Pacing``, and each ``GroupStore`` asks it before it proposes. This module does no I/O.
 """
@@ -19,8 +20,8 @@ WINDOW_S: Final = 0.2
 WAITING_SHARE_MIN = 0.3
 """A node throttles its writes only if it spends more than this fraction of the time waiting for a CPU.
 
-Five busy nodes on two cores wait for half of the time. They wait less once they throttle, and the threshold is low
-enough that this does not switch the throttling off again.
+For comparison, five busy nodes on two cores wait for half of the time. Throttling reduces the waiting, so the threshold
+is set lower than that. Otherwise the throttling would switch itself off again.
 """
 
 PERIOD_S = 0.01
@@ -33,10 +34,11 @@ maximum when the node gets a seventh of a core or less.
 
 WRITES_MIN = 8
 WRITE_S = 0.0007
-"""The maximum throttling interval per concurrent write.
+"""Limits the interval between a throttled node's batches to this many seconds per concurrent write.
 
-In addition, a node throttles only if one of its groups had at least ``WRITES_MIN`` concurrent writes during the last
-measurement window. With few clients, throttling would only delay their next writes while the node sat idle.
+With few clients, a long interval would only delay their next writes while the node sat idle. For the same reason, a
+node throttles only if one of its Raft groups had at least ``WRITES_MIN`` concurrent writes in the last measurement
+window.
 """
 
 
@@ -60,7 +62,11 @@ class Pacing:
         return now >= self._due
 
     def observe(self, now: float, ran_s: float, waited_s: float) -> None:
-        """Set the period, given the total times for which the node has run and has waited for a CPU since its start."""
+        """Recompute the interval between batches of writes from the node's CPU times.
+
+        ``ran_s`` is the total time that the node has run on a CPU since it started. ``waited_s`` is the total time that
+        it has waited for one.
+        """
         ran = ran_s - self._ran_s
         waited = waited_s - self._waited_s
         is_short = waited > WAITING_SHARE_MIN * (now - self._since) and ran > 0 and self._writes_max >= WRITES_MIN
@@ -80,7 +86,10 @@ class Pacing:
         return now < self.until and turn != self._turn
 
     def proposed(self, now: float, turn: int, writes: int) -> None:
-        """Note a proposal by a group that has ``writes`` writes in progress, and start the next period if it is due."""
+        """Record that a Raft group has proposed an entry. ``writes`` is the number of writes that it has in progress.
+
+        If the previous throttling interval has ended, the next one starts now.
+        """
         self._writes_max = max(self._writes_max, writes)
         if self.period_s and now >= self.until:
             self.until = now + self.period_s

@@ -43,9 +43,10 @@ NEVER_S = 1e8
 """A timeout of three years, which effectively switches off pysyncobj's own election and compaction timers."""
 
 FRAGMENT_BYTES = PROPOSAL_BYTES_MAX + 1024
-"""The entry size from which pysyncobj splits an entry into fragments, which it then reassembles wrongly.
+"""The entry size at which pysyncobj would split an entry into fragments.
 
-It is set above the size of the largest entry, so that this never happens.
+pysyncobj reassembles fragments incorrectly. So this value is set above the largest possible entry, and no entry is ever
+split.
 """
 
 LEADER = 2
@@ -54,7 +55,7 @@ _PINNED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 
 
 def check_pin() -> None:
-    """Raise ``FatalError`` unless the installed pysyncobj is, to the byte, the one that was audited."""
+    """Raise ``FatalError`` unless the source of the installed pysyncobj is identical to the audited version."""
     source = inspect.getsource(engine).encode()
     if VERSION != _PINNED_VERSION or hashlib.sha256(source).hexdigest() != _PINNED_SHA256:
         raise FatalError(
@@ -142,10 +143,12 @@ class _LogJournal(Journal):
 class _NoDumps(os.PathLike[str]):
     """A stub for pysyncobj's ``Serializer``, because dkv stores and transfers states itself (see ``snapshots``).
 
-    The object also serves as pysyncobj's dump file path, and points to an existing file (this source file). That is
-    needed because pysyncobj calls ``deserialize`` in its first tick only if the dump file exists, and that call tells
-    it how the log begins. ``getTransmissionData`` returns a constant, because None would make pysyncobj spin in a loop.
-    The message that pysyncobj builds from it is translated into a ``SnapshotNotice``.
+    It includes two workarounds. First, pysyncobj learns where the log begins by calling ``deserialize`` in its first
+    tick, but only if its dump file exists. So this object also acts as the path of that file, and points to this source
+    file.
+
+    Second, ``getTransmissionData`` returns dummy data, because None would make pysyncobj spin in a loop. dkv replaces
+    the resulting message with a ``SnapshotNotice``.
     """
 
     def __init__(self, journal: _LogJournal, me: NodeId) -> None:

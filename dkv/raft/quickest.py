@@ -11,16 +11,18 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 WINDOW_S: Final = 5.0
-"""The length of the windows over which the minimum round-trip time is taken. A sample counts for one to two windows.
+"""The length of the time windows in which the minimum round-trip time is measured.
 
-Under full load there are thousands of round trips in that time, and some of them are not delayed by any queue.
+The minimum covers the current and the previous window, so a sample is remembered for 5 to 10 s. Even under full load,
+some of the thousands of round trips in that time are not delayed by any queue.
 """
 
 FAR_S: Final = 0.002
 """Peers count as *far* if even the fastest round trip to them takes longer than this.
 
-Rounds of read confirmations overlap only if the peers are far. For nearer peers, a second round in flight costs more
-CPU time than it saves in waiting.
+For linearizable reads, a leader confirms its leadership in rounds of messages. With far peers, it starts a new round
+before the previous one has ended. With near peers it does not, because the extra CPU time would outweigh the shorter
+wait.
 """
 
 

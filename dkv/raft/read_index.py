@@ -1,20 +1,20 @@
 """Linearizable reads by ReadIndex (Raft §8, thesis §6.4), on the leader and on followers.
 
-The leader notes its commit index, and has a majority confirm its term in a *round* of probes that starts after the read
-arrived (``ReadRounds``). A follower asks the leader for that index (``RemoteReads``). In both cases the read then waits
-until the index is applied on its own node (``Readers``).
+The leader notes its commit index, and then asks a majority to confirm that it is still the leader. It does so in a
+*round* of probe messages, which must start after the read arrived (``ReadRounds``). A follower asks the leader for that
+index (``RemoteReads``). In both cases the read then waits until the index is applied on its own node (``Readers``).
 
-A follower's request also confirms the term: the follower sent it after the read had arrived, and knew of no higher term
-then. So a round that serves only that request can count the follower without probing it. With three voters, such a
-round needs no probe at all. The request confirms nothing for any other read, because that read may have arrived after
+A follower's request itself counts as that follower's confirmation, because the follower sent it after the read had
+arrived, and knew of no higher term then. So a round that serves only that follower need not probe it. With three
+voters, such a round needs no probe at all. This does not hold for reads from other nodes, which may have arrived after
 the request was sent.
 
 A node that is close to its peers has one round or request in flight at a time. If the peers are far away, several
 overlap (``next_round_at``).
 
 Invariant: an answer confirms only reads that arrived before its probe or request was first sent. So round and request
-numbers only increase, and no read joins a round that has already begun. The clock decides when a round begins, but
-never what it confirms.
+numbers only increase, and no read joins a round that has already begun. Clocks affect only when a round begins, so
+correctness does not depend on them.
 
 A leader answers only after its term's first entry is committed, because until then it does not know what earlier
 leaders committed.
@@ -43,18 +43,19 @@ NO_LEADER_RETRY_S: Final = 0.2
 FREE_ROUNDS: Final = 8
 ROUNDS_PER_TRIP: Final = 32
 ROUNDS_MAX: Final = 64
-"""The maximum number of ReadIndex rounds in flight at once. It is reached only if no peer answers.
+"""The maximum number of ReadIndex rounds (confirmations of the leadership for reads) in flight at once.
 
-Rounds overlap only if the peers are far away. A new round then starts at once while fewer than ``FREE_ROUNDS`` are
-running. Further rounds are spaced so that ``ROUNDS_PER_TRIP`` of them fit into one round trip, which adds at most 3 %
-to a read's latency.
+The limit is reached only if no peer answers. Normally one round runs at a time, and rounds overlap only if the peers
+are far away. In that case up to ``FREE_ROUNDS`` rounds start without delay. Further rounds are spaced by the round-trip
+time divided by ``ROUNDS_PER_TRIP``, which adds at most 3 % to a read's latency.
 """
 
 
 def next_round_at(running: int, last_began_at: float, round_trip_s: float) -> float:
-    """Return when another ReadIndex round may start while ``running`` rounds are in flight (at least one).
+    """Return the earliest time at which another ReadIndex round may start while others are still in flight.
 
-    Returns ``NEVER`` if a running round must end first.
+    ``running`` is the number of rounds in flight, and must be at least 1. Returns ``NEVER`` if one of them must end
+    first.
     """
     if round_trip_s <= FAR_S or running >= ROUNDS_MAX:
         return NEVER
@@ -88,10 +89,10 @@ class ReadRounds(Generic[R]):
         self._sent_at = 0.0
         self._quickest = Quickest()
         self.asker: NodeId | None = None
-        """The follower whose requests make up all the reads waiting for the next round, or None if there is no such
-        follower.
+        """If all reads that are waiting for the next round of probes come from one follower, that follower. Otherwise
+        None.
 
-        Its requests already confirm the leader's term, so that round need not probe it.
+        The round need not probe that follower, because its requests already confirm the leader's term.
         """
 
     def begin(self, reader: R, asker: NodeId | None = None) -> None:
@@ -115,7 +116,10 @@ class ReadRounds(Generic[R]):
         return next_round_at(len(self._running), self._running[-1].began_at, self._quickest.duration_s)
 
     def next_round(self, commit_index: int, now: float) -> int | None:
-        """Start a round and return its number, if readers wait and a round is due."""
+        """Start a new round of probes to confirm the leadership for the waiting reads, and return its number.
+
+        Returns None if no read is waiting, or if it is too early for another round.
+        """
         if not self._waiting or (self._running and now < self.overlap_at):
             return None
         if not self._running:
@@ -128,14 +132,20 @@ class ReadRounds(Generic[R]):
         return self._last_number
 
     def resend(self, now: float, timeout_s: float) -> int | None:
-        """Return the newest round's number if it should be sent again, because a probe or a reply may be lost."""
+        """Return the number of the newest round of probes if it has gone unanswered for ``timeout_s``, otherwise None.
+
+        The caller should then resend that round, because a probe or a reply may have been lost.
+        """
         if not self._running or now - self._sent_at < timeout_s:
             return None
         self._sent_at = now
         return self._running[-1].number
 
     def confirm(self, node: NodeId, number: int) -> None:
-        """Count that ``node`` has answered round ``number`` in the current term, and so all earlier rounds too."""
+        """Record that ``node`` has answered the probe of round ``number`` in the current term.
+
+        The answer also counts for all earlier rounds that are still running.
+        """
         for running in self._running:
             if not running.number <= number <= self._last_number:
                 break
@@ -147,19 +157,19 @@ class ReadRounds(Generic[R]):
         return bool(self._running) and self._running[0].number <= number <= self._running[-1].number
 
     def lacks_majority(self, voters: Collection[NodeId]) -> bool:
-        """Return whether the oldest round of probes is still waiting for a majority, and no overlapping round is
-        scheduled.
+        """Return whether the waiting reads can make no progress until more replies to the leader's probes arrive.
+
+        That is the case if the oldest round of probes lacks a majority, and no further round is scheduled to start.
         """
         if not self._running or self.overlap_at < NEVER:
             return False
         return not is_majority(self._running[0].confirmed_by, voters)
 
     def take_served(self, voters: Collection[NodeId], now: float) -> tuple[int, list[R]] | None:
-        """Remove a round that a majority has confirmed, and return its read index and its reads. Return None if there
-        is none.
+        """Remove one round of probes that a majority has confirmed, and return its read index and its reads.
 
-        Rounds normally end in order. The exception is the newest round, which may have a majority from the start,
-        because the follower that requested its reads counts as having confirmed it.
+        Returns None if no round is confirmed. Rounds normally end in order, but the newest one may end first. That
+        happens if all its reads come from one follower, and that follower and the leader already form a majority.
         """
         running = self._running
         if running and is_majority(running[0].confirmed_by, voters):
@@ -209,7 +219,11 @@ class RemoteReads(Generic[R]):
 
     def __init__(self, first_ticket: int) -> None:
         self._ticket = first_ticket
-        """The number of the last request. It starts at a random value: see ``TICKET_BITS``."""
+        """The number of the last read index request that was sent.
+
+        The numbering starts at a random value, so that an answer from before a restart matches no new request (see
+        ``TICKET_BITS``).
+        """
         self._waiting: list[tuple[float, R]] = []
         self._asked: list[_Question[R]] = []
         self._asked_at = 0.0
@@ -231,8 +245,9 @@ class RemoteReads(Generic[R]):
     def next_question(self, now: float, timeout_s: float) -> int | None:
         """Return the number of the read index request to send to the leader now, or None if no request is due.
 
-        If the newest request times out, it is resent with the same number. An answer to any of its copies is valid,
-        however slow the link is, because all copies were sent after the request's reads had arrived.
+        If the newest request times out, it is resent with the same number. So a late answer to an earlier copy is still
+        accepted, which matters on a slow link. That is safe, because every copy was sent after the reads that it serves
+        had arrived.
         """
         if self._waiting and (not self._asked or now >= self.overlap_at):
             self._ticket += 1
@@ -244,7 +259,7 @@ class RemoteReads(Generic[R]):
         return self._ticket
 
     def ask_again(self) -> None:
-        """Queue the readers of the requests in flight for a new request, because the leader has changed."""
+        """After a change of leader, put the reads of all unanswered requests back into the queue for a new request."""
         while self._asked:
             self._waiting = self._asked.pop().readers + self._waiting
         self._quickest = Quickest()
@@ -262,7 +277,10 @@ class RemoteReads(Generic[R]):
         return served
 
     def take_older_than(self, time: float) -> list[R]:
-        """Remove and return the queued readers that arrived by ``time``. For use while no leader is known."""
+        """Remove and return the queued reads that arrived at or before ``time``.
+
+        This is used to fail reads that have waited too long while no leader is known.
+        """
         old = [reader for began, reader in self._waiting if began <= time]
         if old:
             self._waiting = [(began, reader) for began, reader in self._waiting if began > time]
@@ -344,8 +362,9 @@ class Readers:
         return self._rounds.lacks_majority(voters)
 
     def next_timer(self) -> float:
-        """Return when the leader must start its next round of read probes, or send the last one to the voters it
-        skipped.
+        """Return when the leader must next send probes for the waiting reads.
+
+        It must either start a new round of probes, or send the current round to the voters that it has skipped so far.
         """
         return NEVER if self._rounds.idle else min(self._rounds.overlap_at, self._thrifty_quorum.due)
 
@@ -363,7 +382,10 @@ class Readers:
         return bool(self._awaiting) and self._awaiting[0][0] <= index
 
     def answered(self, ticket: int, index: int, now: float) -> None:
-        """Handle the leader's answer to a request: its readers now wait for ``index`` to be applied."""
+        """Handle the leader's answer to the read index request numbered ``ticket``.
+
+        The reads of that request now wait until the log is applied up to ``index``.
+        """
         for reader in self._remote.answered(ticket, now):
             self.await_applied(index, reader)
 
@@ -409,8 +431,10 @@ class Readers:
         return has_served
 
     def follow(self, term: int, leader: NodeId | None, now: float) -> list[Ticket]:
-        """Ask the leader for a read index if one is needed. Remove and return the readers that have waited for a leader
-        for longer than ``read_patience_s``.
+        """On a follower, ask the leader for a read index if reads are waiting for one.
+
+        If no leader is known, remove and return the reads that have waited longer than ``read_patience_s``, so that the
+        caller can fail them.
         """
         if leader != self._leader:
             self._leader = leader
@@ -423,17 +447,19 @@ class Readers:
         return []
 
     def deposed(self, now: float) -> None:
-        """After losing the leadership, queue this node's own reads for a read index request to the next leader.
+        """Handle the waiting reads after this replica has lost the leadership.
 
-        The requests of followers are dropped, because the followers resend them.
+        Reads from this node's own clients are queued for a read index request to the next leader. Requests from
+        followers are dropped, because the followers resend them.
         """
         for reader in self._rounds.take_all():
             if not isinstance(reader, RemoteReader):
                 self._remote.begin(reader, now)
 
     def became_leader(self) -> None:
-        """After winning an election, move the reads that waited for the previous leader into this node's own probe
-        rounds.
+        """After winning an election, take over the reads that were waiting for a read index from the previous leader.
+
+        This node now confirms those reads itself, with its own probes.
         """
         for reader in self._remote.take_all():
             self._rounds.begin(reader)

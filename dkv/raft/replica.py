@@ -1,9 +1,9 @@
-"""One member of a Raft group, assembled from pysyncobj, the ``Guard`` against its bugs, and the parts that it lacks.
+"""One member of a Raft group. It combines pysyncobj, the ``Guard`` against pysyncobj's bugs, and dkv's additions.
 
 A replica is deterministic, and is driven from outside in *turns*, which are iterations of the Raft loop (``host``). Its
-inputs are messages, proposals and link events. After ``tick`` and the caller's commit of the log to disk, it outputs
-messages, and passes the outcomes of requests to their callbacks (*tickets*). A replica has no thread, socket or clock
-of its own, so the simulator can run this same class.
+inputs are messages, proposals and link events. The caller runs ``tick``, and then commits the log to disk. After that,
+the replica outputs messages, and passes the outcomes of requests to their callbacks (*tickets*). A replica has no
+thread, socket or clock of its own, so the simulator can run this same class.
 
 Invariant: the output of ``tick`` and ``receive`` is released only after that disk commit (``take_messages``,
 ``after_commit``). The only exceptions are messages and outcomes that do not depend on the commit
@@ -118,9 +118,10 @@ class Dispatch:
 M = TypeVar("M", bound=StateMachine)
 
 ARRIVING_S_MAX: Final = 90.0
-"""For how long after a group's last complete message a partly received message still counts as contact with a peer.
+"""How long the arriving bytes of incomplete messages may substitute for a peer's heartbeats or replies.
 
-Sending a full flow control window plus the largest entry takes about that long at 1 Mbit/s.
+The time counts from the last complete message that the Raft group received from that peer. At 1 Mbit/s, sending a full
+flow control window plus the largest entry takes about this long.
 """
 
 _REGULAR: Final = bytes([m.REGULAR])
@@ -161,10 +162,12 @@ class Replica(Generic[M]):
         hit: Hit = pass_by,
         is_still_member: Callable[[], bool] = bool,
     ) -> None:
-        """Open the log and load the checkpoint. Later ticks apply the newer entries. Blocks, and raises ``Damaged``.
+        """Open the log and load the checkpoint. This blocks, and may raise ``Damaged``.
 
-        ``is_still_member()`` is consulted if this replica is removed from the voters. It returns True if the replica is
-        going to become a voter again. The replica's role is then learner instead of removed.
+        The log entries after the checkpoint are applied by later ticks.
+
+        The callback ``is_still_member()`` determines the role of a replica that has been removed from the voters. If it
+        returns True, the replica is expected to become a voter again, and its role is "learner" instead of "removed".
         """
         self.group = group
         self.me = me
@@ -270,7 +273,10 @@ class Replica(Generic[M]):
     # ---- links
 
     def peer_up(self, node: NodeId, rate: LinkRate | None = None) -> None:
-        """Note that the sending link to ``node`` is established. Groups that share the link pass the same ``rate``."""
+        """Record that the outbound link to ``node`` is up.
+
+        ``rate`` holds the link's measured speed. All Raft groups that share the link must pass the same object.
+        """
         self._up.add(node)
         self._outbox.link_up(node, rate or LinkRate())
         self._library.connected(node, learner=node in self._learners)
@@ -314,10 +320,11 @@ class Replica(Generic[M]):
         return is_overdue and node == self.leader and now - self.follower.heard_at < ARRIVING_S_MAX
 
     def bytes_arrived(self, node: NodeId) -> None:
-        """Treat the arrival of part of an append or a snapshot from ``node``, for any Raft group, as contact with it.
+        """Record that part of a large append or snapshot chunk has arrived from ``node``, possibly for another Raft
+        group.
 
-        This only postpones elections. It confirms no read, and does not make this replica's state count as more up to
-        date.
+        This counts as a sign of life from ``node``, but its only effect is to postpone elections. It confirms no read,
+        and does not make this replica's state count as more up to date.
         """
         if not self.awaits_contact(node):
             return
@@ -365,13 +372,14 @@ class Replica(Generic[M]):
         return is_awaited or self.follower.must_request_updates
 
     def awaits_probes(self) -> bool:
-        """Return whether this leader's reads still wait for a majority of probe replies, so ``serve_reads`` has no
-        work.
+        """Return whether this leader's pending reads need more replies to its probes before they can be served.
+
+        If so, calling ``serve_reads`` now would have no effect.
         """
         return self._readers.lacks_majority(self.log.voters)
 
     def reads_timer(self) -> float:
-        """The clock time at which a tick is due for the reads that wait."""
+        """The clock time at which the pending linearizable reads next need a tick."""
         if not self._library.is_leader:
             return self._readers.next_question_at()
         return self._readers.next_timer() if self.leadership.can_serve_reads else NEVER
@@ -392,7 +400,10 @@ class Replica(Generic[M]):
         return self._durable_term == self._library.term
 
     def propose(self, payload: bytes, ticket: Ticket) -> None:
-        """Append ``payload`` if this replica leads. The ticket gets what ``StateMachine.apply`` returns for it."""
+        """Append ``payload`` to the log, if this replica is the leader.
+
+        The callback ``ticket`` receives the result of ``StateMachine.apply`` for the entry, or an error.
+        """
         assert len(payload) <= PROPOSAL_BYTES_MAX, f"a payload of {len(payload)} bytes is beyond the limit"
         if self._library.is_leader:
             self._proposals.add(_REGULAR + payload, ticket)
@@ -400,7 +411,10 @@ class Replica(Generic[M]):
             self._finish(ticket, self._not_leading())
 
     def read(self, ticket: Ticket) -> None:
-        """Begin a linearizable read, in any role. The ticket gets the read index once that is applied here."""
+        """Begin a linearizable read, on a leader or a follower.
+
+        The callback ``ticket`` receives the read index once this replica has applied the log up to that index.
+        """
         self._readers.begin(ticket, leading=self._library.is_leader, now=self._clock.now())
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
@@ -478,10 +492,10 @@ class Replica(Generic[M]):
         self.follower.ticked_index = self.log.last_index
 
     def advance(self) -> None:
-        """While the log is being flushed to disk, commit and apply the entries that do not depend on that flush.
+        """Commit and apply what is possible while a flush of the log to disk is still running.
 
-        A leader commits previously flushed entries that a majority now has. A follower applies committed entries if a
-        read waits for them. Neither changes the log or sends a heartbeat.
+        A leader commits the entries that an earlier flush has written and that a majority now has. A follower applies
+        committed entries if a read is waiting for them. The log is not changed, and no heartbeat is sent.
         """
         library = self._library
         if not library.is_leader:
@@ -500,9 +514,9 @@ class Replica(Generic[M]):
     def take_early_messages(self) -> list[tuple[NodeId, m.Message]]:
         """Return the messages that may be sent before the log is flushed to disk.
 
-        These are mainly appends, so that the leader and the followers write to their disks at the same time. This is
-        safe because the leader counts its own copy of an entry only together with the followers' replies. It processes
-        those replies only after it has flushed that entry itself.
+        These are mainly appends, so that the leader and the followers write to their disks at the same time. An entry
+        cannot be committed too early as a result. A commit needs the followers' replies, and the leader processes those
+        only after it has flushed the entry itself.
         """
         return self._outbox.take_early(self._durable_term)
 
@@ -522,9 +536,9 @@ class Replica(Generic[M]):
     def deliver_outcomes(self) -> None:
         """Pass the outcomes of finished requests to their callbacks, if the current term is on disk.
 
-        This may be called while the log is being flushed. That is safe because an outcome depends only on committed
-        entries, and those are already on a majority of the disks. The leader counts its own copy of an entry only after
-        the iteration of the Raft loop that wrote it.
+        This is safe even while the log is being flushed. An outcome depends only on committed entries, which are
+        already on a majority of the disks. The entries of the running flush are not counted as being on the leader's
+        disk until that flush has finished.
         """
         if self._ends and self.is_term_durable:
             ends, self._ends = self._ends, []

@@ -30,8 +30,9 @@ from dkv.raft.options import Options
 M = TypeVar("M", bound=StateMachine)
 
 Background = Callable[[Callable[[], object], Callable[[object], None]], None]
-"""``background(work, done)`` runs ``work`` in a thread, then ``done`` with its result or exception between two
-turns.
+"""The type of a function ``background(work, done)`` that runs ``work`` in a thread.
+
+``done`` is then called with the result or the exception, between two iterations of the Raft loop.
 """
 
 RETRY_DOUBLINGS_MAX = 2
@@ -81,10 +82,10 @@ class SnapshotSender:
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
 
     def take_sent_twice(self) -> bool:
-        """Return whether the same checkpoint has been sent in full a second time, and clear that flag.
+        """Return whether a checkpoint has been sent completely for the second time since the last call.
 
-        The follower may have refused the first copy as damaged, and would then refuse every further one, so the caller
-        verifies the file.
+        That suggests that the follower rejected the first copy as damaged. It would then reject every further copy too,
+        so the caller should verify the file.
         """
         was_sent_twice, self._was_sent_twice = self._was_sent_twice, False
         return was_sent_twice
@@ -101,10 +102,10 @@ class SnapshotSender:
 
 @dataclass(slots=True)
 class _Transfer:
-    """The state of the snapshot download that a follower has in progress.
+    """The state of a follower's running snapshot download.
 
-    ``heard_at`` is the time of the leader's latest message. ``unanswered_s`` is how long, up to that time, the leader
-    has kept sending messages without answering the last chunk request.
+    ``heard_at`` is the time of the leader's latest message. ``unanswered_s`` is how long the last chunk request has
+    gone unanswered, counting only time in which other messages from the leader kept arriving.
     """
 
     leader: NodeId
@@ -202,11 +203,10 @@ class SnapshotReceiver(Generic[M]):
             self._verify(transfer, transfer.sink)
 
     def _retry(self, transfer: _Transfer, term: int, now: float) -> SnapshotPull | None:
-        """Return the last chunk request again, if it has gone unanswered for ``snapshot_retry_s``. Otherwise return
-        None.
+        """Return the last chunk request again if it has timed out, so that it is resent. Otherwise return None.
 
-        Only the time in which the leader's ``SnapshotNotice`` messages keep arriving is counted. Gaps between them are
-        not, because on a slow link they are queued behind the chunk that is still arriving.
+        The timeout is ``snapshot_retry_s``, but it runs only while the leader's ``SnapshotNotice`` messages keep
+        arriving. If those stop too, they are probably queued behind the chunk, which is still arriving on a slow link.
         """
         transfer.unanswered_s += min(now - transfer.heard_at, self._options.heartbeat_s)
         transfer.heard_at = now
@@ -251,7 +251,10 @@ class SnapshotReceiver(Generic[M]):
 
     @property
     def progress_bytes(self) -> tuple[int, int]:
-        """How much of the snapshot has arrived, and its size. Zeros before the first chunk, and once it is loaded."""
+        """The pair (bytes received, total bytes) of the snapshot that is being downloaded.
+
+        It is (0, 0) before the first chunk, and again once the snapshot is loaded.
+        """
         return (0, 0) if self._transfer is None else (self._transfer.offset, self._transfer.size_bytes)
 
     def make_room(self) -> None:
@@ -263,7 +266,9 @@ class SnapshotReceiver(Generic[M]):
             self.abort()
 
     def abort(self) -> None:
-        """Drop the transfer and its file. The next notice starts another."""
+        """Abort the snapshot download and delete its file. The leader's next ``SnapshotNotice`` starts a new
+        download.
+        """
         transfer, self._transfer = self._transfer, None
         if transfer is not None and transfer.sink is not None:
             transfer.sink.abort()

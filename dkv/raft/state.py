@@ -1,13 +1,16 @@
-"""A replica's applied state: its state machine, the checkpoints of it, and the snapshots that it sends and receives.
+"""A replica's applied state: its state machine, its checkpoints, and the snapshots that it sends and receives.
 
-A checkpoint begins when the log has grown enough since the last one, at a different index on each node. So as not to
-delay the log, it is written a little per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
-in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away or are catching
-up. Only a checkpoint frees the space of deleted keys, so one is also due when the state has halved and it saves more
-than it writes, and on a nearly full disk as soon as the state has shrunk.
+A checkpoint begins when the log has grown enough since the last one, at a different index on each node. To avoid
+delaying the log, it is written a little in each *turn* (one iteration of the node's Raft loop), and is flushed in a
+thread. The log that it covers is then trimmed, except for a tail that is kept for peers that were briefly away or are
+catching up.
 
-Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
-is durable.
+Only a checkpoint frees the disk space of deleted keys, so there are two more triggers. A checkpoint is due if the state
+has halved in size, provided that it frees more bytes than it writes. On a nearly full disk, it is due as soon as the
+state has shrunk.
+
+Invariant: a checkpoint at index i never becomes visible before the log up to i is durable. This holds because
+checkpoints are written after a turn has flushed the log.
 """
 
 from __future__ import annotations
@@ -38,9 +41,9 @@ from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, Snap
 from dkv.raft.storage.recovery import RecoveryPoint, read_through
 
 PAUSE_TURNS: Final = 1000
-"""The number of turns (passes of the node's Raft work) to wait after a checkpoint found the disk full.
+"""How many iterations of the Raft loop to wait before retrying a checkpoint that failed on a full disk.
 
-The next attempt comes sooner if space is freed. The wait lasts seconds under load, and a minute on an idle node.
+That takes seconds under load, and a minute on an idle node. The retry comes sooner if space is freed.
 """
 
 SHRUNK_SHARE_MIN: Final = 1 / 32
@@ -57,48 +60,52 @@ Flushing the checkpoint and trimming the log take about as long as writing this 
 PACE_FACTOR: Final = 2
 """A checkpoint is written at least this many times as fast as the log grows.
 
-One turn (a pass of the node's Raft work) writes up to ``append_bytes``. An overloaded node has few turns. If it wrote
-only one block per turn, its log would grow to several times the size of the state before it is trimmed.
+The checkpoint is written in steps, one per iteration of the Raft loop, and each step writes up to ``append_bytes``. A
+fixed step of one block would be too slow on an overloaded node, which has few iterations. Its log would grow to several
+times the size of the state before the checkpoint allowed it to be trimmed.
 """
 
 SHORT_PACE_FACTOR: Final = 4
-"""Replaces ``PACE_FACTOR`` while memory is short: how many times as fast as the log a checkpoint grows.
+"""While memory is low, a checkpoint is written at least this many times as fast as the log grows.
 
-A value that is set during a checkpoint takes memory twice: in the log, and beside the old value that the checkpoint
-still needs.
+This replaces ``PACE_FACTOR``. Finishing sooner saves memory, because each value that is set during a checkpoint takes
+memory twice: once in the log, and once in the state, where the old value must be kept too.
 
-The limit for one turn (a pass of the node's Raft work) is then this many flow-control windows, because a follower that
-catches up appends a whole window of entries in each turn.
+One iteration of the Raft loop may then write up to this many flow control windows of checkpoint data. That is needed on
+a follower that is catching up, whose log grows by a whole window in each iteration.
 """
 
 SHORT_RETIRE_STEPS: Final = 64
-"""The number of steps per turn in which a state that a snapshot replaced is freed while memory is short.
+"""How fast an old state is freed after a snapshot has replaced it, while memory is low.
 
-A follower that catches up appends one flow-control window of entries in each turn (a pass of the node's Raft work).
-This many steps free more memory than those entries take.
+The old state is freed in small steps, and this is the number of steps per iteration of the Raft loop. A follower that
+is catching up appends one flow control window of entries in each iteration. This many steps free more memory than those
+entries take.
 """
 
 KEYS_PER_ENTRY: Final = 3
 LOADED_BYTES_PER_ENTRY: Final = 4000
-"""The cost of replaying one small log entry at startup, compared with loading a checkpoint.
+"""The number of checkpoint bytes that can be loaded in the time that replaying one small log entry takes.
 
-The replay takes as long as loading ``KEYS_PER_ENTRY`` small keys, or ``LOADED_BYTES_PER_ENTRY`` bytes of large values.
+This figure is for large values. For small keys, the equivalent is ``KEYS_PER_ENTRY`` keys. Both are used to estimate a
+node's startup time.
 """
 
 STATE_BYTES_PER_ENTRY: Final = 400
-"""The log may keep one extra entry for each this many bytes of state.
+"""A large state allows a longer log: one extra entry per this many bytes of state.
 
-A small entry takes 300 bytes of memory. That is less than half of the memory that this many bytes of a checkpoint take
-once they are loaded.
+This limits the extra memory. A small entry takes 300 bytes of memory, which is less than half of what 400 bytes of
+encoded state take once they are loaded.
 """
 
 log = logging.getLogger(__name__)
 
 
 def spare_entries(usual_entries: int, keys: int, size_bytes: int) -> int:
-    """Return how many entries the log may hold in addition to ``usual_entries``, for a state of this size.
+    """Return how many log entries beyond ``usual_entries`` may accumulate before a checkpoint is due.
 
-    The extra entries at most double the startup time, and increase the memory use by at most half.
+    A larger state allows more, because its checkpoints are more expensive. The extra entries at most double the startup
+    time, and increase the memory use by at most half.
     """
     by_time = usual_entries + keys // KEYS_PER_ENTRY + size_bytes // LOADED_BYTES_PER_ENTRY
     return min(by_time, size_bytes // STATE_BYTES_PER_ENTRY)
@@ -148,13 +155,13 @@ class Checkpointing:
         self._header_bytes = 0
         """The size of the entries in the newest checkpoint's header."""
         self._least_bytes = options.checkpoint_bytes // 4
-        """The minimum number of bytes for which it is worth writing a checkpoint."""
+        """The minimum number of bytes that a checkpoint must be able to free for it to be written early."""
         self._tail_bytes = options.keep_bytes
         """The size limit of the entries that stay in the log although the newest checkpoint covers them."""
         self._peak_bytes = 0
-        """The largest size of the state since the last checkpoint began.
+        """The largest size that the state has had since the last checkpoint began.
 
-        Data that was deleted from the state since then still takes space in the log.
+        It shows how much data has been deleted since then. That data still takes disk space in the log.
         """
         self.found_no_room = False
         self.catch_up = CatchUp(options)
@@ -184,7 +191,10 @@ class Checkpointing:
         return self.is_short_of_memory and (self.is_writing or self._flushing)
 
     def step(self, applied_index: int, machine: StateMachine, *, short_of_room: bool = False) -> None:
-        """Write the next blocks, or begin a checkpoint if one is due. Call after a turn's commit."""
+        """Write the next blocks of the running checkpoint, or begin a checkpoint if one is due.
+
+        Call this in each iteration of the Raft loop, after the log has been flushed.
+        """
         if self._was_short and not short_of_room:
             self._pause_turns = 0
         self._was_short = short_of_room
@@ -208,7 +218,10 @@ class Checkpointing:
         return min(PACE_FACTOR * grown_bytes, self._state_bytes + self._options.append_bytes)
 
     def installed(self, index: int) -> None:
-        """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
+        """Record that a snapshot at ``index`` has been installed, whose file now serves as the newest checkpoint.
+
+        Call this after the log has been flushed to disk.
+        """
         self.abort()
         self.index = index
         self.found_no_room = False
@@ -219,7 +232,9 @@ class Checkpointing:
         self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:
-        """Abort the checkpoint that is being written, because a commit found the disk full."""
+        """Abort the checkpoint that is being written, to free disk space after a write to the log found the
+        disk full.
+        """
         if self._writer is not None:
             self.abort()
             self._has_no_room()
@@ -281,18 +296,20 @@ class Checkpointing:
         return len(log.entry(index - 1).command) + len(log.entry(index).command)
 
     def has_large_base(self, applied_index: int, size_bytes: int) -> bool:
-        """Whether the last two entries far outweigh the state, as after the deletion of a large value.
+        """Return whether the last two applied log entries are much larger than the whole state.
 
-        No checkpoint can free their space until other entries follow.
+        This happens after a large value was set and then deleted. A checkpoint always keeps its last two entries, so
+        their space cannot be freed until further entries follow.
         """
         limit_bytes = size_bytes + max(self._least_bytes, FIXED_COST_BYTES // 2)
         return self._log.size_bytes > limit_bytes and self._base_bytes(applied_index) > limit_bytes
 
     def _saves_more_than_it_writes(self, applied_index: int, size_bytes: int) -> bool:
-        """Estimate whether a checkpoint frees more bytes than it writes. Called when the state has halved in size.
+        """Estimate whether a checkpoint would free more disk space than it takes. Called when the state has halved in
+        size.
 
-        Besides the keys, the estimate counts the checkpoint's header, and about as much history and as many request ids
-        as the last checkpoint had.
+        The new checkpoint's size is estimated as the keys plus its header. Its change history and idempotency ids are
+        assumed to be about as large as in the last checkpoint.
         """
         base_bytes = self._base_bytes(applied_index)
         extra_bytes = max(0, self._state_bytes - self._frozen_bytes)
@@ -384,8 +401,10 @@ class Checkpointing:
             self._trim(self.index)
 
     def _trim(self, last_index: int) -> None:
-        """Trim the log that the newest checkpoint covers. Keep the checkpoint's last two entries, and the tail before
-        ``last_index`` that peers may still ask for (``Options.keep_entries``).
+        """Trim the log entries that the newest checkpoint covers.
+
+        Two kinds of entries are kept: the checkpoint's last two, and the most recent entries before ``last_index``,
+        which lagging peers may still need (``Options.keep_entries``).
         """
         index = self.index
         self._header_bytes = self._base_bytes(self.index)
@@ -455,7 +474,10 @@ class State(Generic[M]):
         background: Background,
         send: Callable[[NodeId, Message], None],
     ) -> None:
-        """Load the checkpoint that ``start`` names, if any, and delete the others. Blocks; raises ``Damaged``."""
+        """Load the checkpoint that ``start`` selects, if there is one, and delete all other checkpoints.
+
+        This blocks, and may raise ``Damaged``.
+        """
         self._send = send
         self._checkpoints = checkpoints
         self._background = background
@@ -504,9 +526,10 @@ class State(Generic[M]):
         return results
 
     def after_commit(self, applied_index: int, *, short_of_room: bool) -> None:
-        """Do one step of each: writing a checkpoint, freeing replaced state machines, and tidying the current one.
+        """Do one small step of each kind of background work. Call this after the Raft loop has flushed the log to disk.
 
-        Call after the disk commit of a turn (a pass of the node's Raft work).
+        The work consists of writing a checkpoint, freeing state machines that a snapshot has replaced, and the current
+        state machine's own housekeeping (``tidy``).
         """
         if self._has_just_started and self._installed is None:  # Not in the constructor, which runs in a thread.
             self._checkpointing.finish_trim()
@@ -532,12 +555,12 @@ class State(Generic[M]):
     def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
         """Set the limits on the memory that the log may use.
 
-        A log that is larger than ``Options.checkpoint_bytes`` causes a checkpoint once it reaches the fraction
-        ``share`` of the state's size. ``catch_up_bytes`` is the maximum memory that the next trim may keep for peers
-        that are catching up.
+        A checkpoint is due when the log exceeds both ``Options.checkpoint_bytes`` and ``share`` times the state's size.
+        ``catch_up_bytes`` is the maximum memory for entries that are kept after a checkpoint for peers that are
+        catching up.
 
-        ``is_short`` says that memory is short. Checkpoints are then written faster, and a checkpoint trims the log
-        before a snapshot is loaded.
+        Set ``is_short`` if memory is low. Checkpoints are then written faster. A node that receives a snapshot also
+        writes a checkpoint first, so that it can trim its log before it loads the snapshot.
         """
         self._checkpointing.is_short_of_memory = is_short
         self._checkpointing.log_share = share
@@ -624,7 +647,10 @@ class State(Generic[M]):
         return self._checkpointing.is_bad
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
-        """Have the damaged checkpoint at ``index`` replaced with one written from memory, if it is still the newest."""
+        """Schedule a new checkpoint to replace the damaged one at ``index``.
+
+        The new checkpoint is written from the state in memory. Nothing is done if a newer checkpoint exists already.
+        """
         if index == self._checkpointing.index and not self._checkpointing.is_bad:
             log.warning("%s; nothing is lost, and it is being rewritten", error)
             self._checkpointing.is_bad = True
@@ -632,7 +658,9 @@ class State(Generic[M]):
             self._sender.close_idle(float("inf"))
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
-        """Begin to pull a snapshot from ``leader``, whose log begins after the end of this replica's log."""
+        """Start or continue downloading a snapshot from ``leader``, which no longer has the entries that this replica
+        needs.
+        """
         self._awaits_snapshot = True
         self._needed_at = now
         self._checkpointing.free_memory()
@@ -650,10 +678,10 @@ class State(Generic[M]):
         self._checkpointing.release_held()
 
     def _drop_overtaken_snapshot(self, applied_index: int) -> None:
-        """Free a received snapshot if this replica has meanwhile applied the log up to the snapshot's index.
+        """Discard a received snapshot that is no longer needed, because this replica has caught up from the log.
 
-        The caller waits until the leader has stopped saying that a snapshot is needed, because the stored snapshot
-        could satisfy the next such notice.
+        Call this only after the leader has stopped sending ``SnapshotNotice`` messages. Until then, the stored snapshot
+        might still be needed to answer the next one.
         """
         machine = self._receiver.drop_up_to(applied_index)
         if machine is not None:
@@ -664,7 +692,10 @@ class State(Generic[M]):
         return self._receiver.take_ready()
 
     def install(self, snapshot: ReadySnapshot[M]) -> None:
-        """Replace the state machine with the snapshot's. The log must have been reset in the same turn."""
+        """Replace the state machine with the one loaded from ``snapshot``.
+
+        The caller must already have reset the log to the snapshot's position, in the same iteration of the Raft loop.
+        """
         self._checkpointing.abort()
         self._retiring.append(self.machine.retire())
         self.machine = snapshot.machine

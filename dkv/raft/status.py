@@ -54,7 +54,10 @@ class PeerProgress:
 
 @dataclass(frozen=True, slots=True)
 class PeerBacklog:
-    """What a peer still needs to catch up: the rest of its snapshot if it has one, and the log after that."""
+    """The data that a peer still needs in order to catch up with the leader.
+
+    This is the rest of the snapshot that is being sent to the peer, if there is one, plus the log entries that follow.
+    """
 
     node: NodeId
     remaining_bytes: int
@@ -83,7 +86,7 @@ class CatchUpCounts:
     """
 
     short_appends: int
-    """Accepted appends whose entries ended before the leader's commit index."""
+    """The number of accepted appends whose last entry was below the leader's commit index."""
     full_windows: int
     """How often sending to a follower had to wait because the follower's flow-control window was full."""
     retried_snapshots: int
@@ -94,9 +97,9 @@ class CatchUpCounts:
 class ReplicaStatus:
     """A replica's state at one moment, for status pages, metrics and membership decisions.
 
-    ``leader``: None once the leader is no longer heard.
-    ``can_serve_reads``: whether this replica leads and its term's first entry is committed.
-    ``leader_contact_s``: the time since a leader was heard; 0 at the leader itself, ``inf`` before the first one.
+    ``leader`` is None once this replica no longer receives messages from a leader. ``can_serve_reads`` is true if this
+    replica is the leader and has committed the first entry of its term. ``leader_contact_s`` is the time since the last
+    message from a leader. It is 0 at the leader itself, and ``inf`` before the first such message.
     """
 
     group: GroupId
@@ -119,7 +122,7 @@ class ReplicaStatus:
     applied_count: int = 0
     """How many commands this process has applied, whichever node proposed them."""
     is_receiving: bool = False
-    """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
+    """Whether this replica is receiving a snapshot, because its log ends before the leader's log begins."""
     snapshot_progress_bytes: tuple[int, int] = (0, 0)
     """The bytes received so far and the total size of the incoming snapshot, or (0, 0) if these are unknown."""
     catch_up: CatchUpCounts = CatchUpCounts(0, 0, 0)
@@ -128,7 +131,7 @@ class ReplicaStatus:
 
     @property
     def caught_up(self) -> tuple[NodeId, ...]:
-        """At a leader, the other voters that could take the leadership over at once."""
+        """The other voters that are up to date, and so could become the leader at once. Only a leader knows them."""
         least = max(1, self.commit_index - CAUGHT_UP_LAG_ENTRIES)
         near = [
             node

@@ -1,7 +1,7 @@
 """Lets a leader detect followers that reply but keep lagging behind the log. Does no I/O.
 
-A follower cannot detect that itself: on a congested link it receives the commit index late, and applies the entries up
-to that index at once.
+A follower cannot detect its own lag. On a congested link, the leader's commit index arrives as late as the entries do,
+so the follower always seems to have applied everything that is committed.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ A follower is *behind* if it lacks entries that were already committed at the pr
 """
 
 SILENT_S: Final = 20.0
-"""A follower that has had neither a connection nor a reply for this long counts as down, not as lagging.
+"""A follower counts as down, not as lagging, if it is disconnected and has not replied for this long.
 
-One of the two conditions alone proves nothing: an append may take minutes on a slow link, and a link whose queue
-overflows is closed for a moment.
+Both conditions are required. A live follower may not reply for minutes while an append crosses a slow link. It may also
+be disconnected for a moment, because a link is closed when its queue overflows.
 """
 
 BEHIND_S_MIN: Final = 60.0
-"""A follower that has lagged for this long is a *straggler*.
+"""A follower that has lagged for this long is reported as a *straggler*.
 
-This is the time needed to transfer a snapshot of a full node of 1 GiB.
+This is the time needed to transfer a snapshot of 1 GiB, the data of a full node.
 """
 
 

@@ -1,4 +1,4 @@
-"""The threads of a ``Host``, which do its blocking work and bring each outcome back to the event loop."""
+"""The threads that do blocking work for the Raft ``Host``, and pass each result back to the event loop."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ BACKGROUND_THREADS: Final = 2
 
 
 class Threads:
-    """The threads for the groups' background work, and a separate thread for commits to disk.
+    """The threads for the Raft groups' background work, and a separate thread for commits to disk.
 
-    With their own thread, commits never wait behind background work. ``in_next_turn`` schedules a callback for the
-    host's next turn (a pass of the node's Raft work). ``on_fatal`` receives any raised error that is not an
-    ``Exception``.
+    Commits have their own thread so that they never wait behind background work. ``in_next_turn`` schedules a callback
+    for the next iteration of the Raft loop. ``on_fatal`` is called if the work raises a ``BaseException`` that is not
+    an ``Exception``.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class Threads:
         return bool(self._unfinished.get(group))
 
     def run(self, work: Callable[[], object], done: Callable[[Any], None], group: GroupId) -> None:
-        """Run ``work`` in a thread. ``done`` gets its result or exception in a later turn."""
+        """Run ``work`` in a thread. In a later iteration of the Raft loop, ``done`` gets its result or exception."""
         self._unfinished[group] = self._unfinished.get(group, 0) + 1
         future = self._background.submit(work)
         future.add_done_callback(partial(self._on_work_finished, partial(self._done, group, done)))

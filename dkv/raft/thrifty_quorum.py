@@ -1,13 +1,15 @@
-"""Lets a busy leader leave its slower followers out of most rounds of appends or read probes.
+"""Lets a busy leader leave its slower followers out of most rounds of messages, which Paxos calls being thrifty.
 
-A commit or a read needs only a majority, and handling a round costs each follower far more than the commands in the
-round. So a leader that sends rounds in quick succession sends them only to the followers that answered the last rounds
-first. It sends to all followers once every ``Options.spare_s``. Paxos calls that being thrifty. To a follower that is
-left out, this looks like a link with a delay of ``spare_s``, so safety does not depend on this file.
+A round is one append, or one probe that confirms leadership for reads, sent to the followers. It needs replies from
+only a majority, and its fixed cost at each follower is far greater than the cost of the commands in it. So a leader
+that sends rounds in quick succession sends them only to the followers that replied first in the last rounds. It sends
+to all followers once every ``Options.spare_s``. To a follower that is left out, this looks like a link with a delay of
+``spare_s``, so Raft's safety does not depend on this module.
 
-Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``. That time comes soon once
-rounds stop reaching a majority. So a follower that stalls delays only one round, and is replaced by the follower that
-answers instead. Also, all followers catch up soon after the last write.
+Invariant: a follower that was left out is sent a message no later than the time ``ThriftyQuorum.due``. That time is
+reached soon after the last round that got a majority. So if a chosen follower stalls, only one round is delayed, and
+the follower that replies instead takes its place. For the same reason, all followers catch up soon after the last
+write.
 """
 
 from __future__ import annotations
@@ -20,15 +22,23 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 FULL_ROUND_SHARE: Final = 0.75
-"""A round goes to all followers if this fraction of ``spare_s`` has passed since the last such round. That saves an
-extra round just for the followers that were left out.
+"""A round of messages goes to all followers once this fraction of ``spare_s`` has passed since the last one that did.
+
+A busy leader normally skips its slower followers, but must send to them every ``spare_s``. Including them a little
+early avoids an extra round just for them.
 """
 STALL_SHARE: Final = 0.25
-"""The leader sends to all followers if no round has reached a majority for this fraction of ``spare_s``."""
+"""If no round of messages gets a majority for this fraction of ``spare_s``, the leader sends to all followers.
+
+``spare_s`` is the longest time for which a busy leader may skip its slower followers.
+"""
 
 
 class ThriftyQuorum:
-    """Chooses the followers for one kind of round: appends, or read probes."""
+    """Chooses the followers to which a busy leader sends each round of messages: just enough for a majority.
+
+    One instance handles one kind of message, either appends or the probes that confirm leadership for reads.
+    """
 
     def __init__(self, options: Options) -> None:
         # At most a heartbeat's period, because a follower that is left out misses heartbeats too.
@@ -50,9 +60,10 @@ class ThriftyQuorum:
         return self.due < NEVER
 
     def begin(self, voters: Collection[NodeId], now: float, counted: NodeId | None = None) -> list[NodeId] | None:
-        """Begin a round. Returns the followers that make a majority with the leader, or None to send to all.
+        """Start a round of messages, and return the followers to send it to, or None to send it to all.
 
-        ``counted`` is a follower that counts towards the majority already.
+        The returned followers are the fastest ones, and just enough to form a majority with the leader. ``counted`` is
+        a follower that already counts towards that majority.
         """
         self._rounds = self._rounds + 1 if now - self._round_at < self._gap_s else 0
         self._round_at = now
@@ -70,8 +81,10 @@ class ThriftyQuorum:
             self.due = min(self.due, self._due_after(now))
 
     def reached_majority(self, now: float) -> None:
-        """Record that a majority has answered a round. This postpones the message to the followers that were
-        left out.
+        """Record that a majority has replied to a round of messages.
+
+        The followers that the leader has skipped are then not needed yet, so the time to send to them (``due``) is
+        postponed.
         """
         if self.has_left_out:
             self.due = self._due_after(now)

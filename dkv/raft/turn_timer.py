@@ -13,18 +13,18 @@ STEP_S: Final = 0.001
 due time.
 """
 EARLY_S: Final = 0.05
-"""The timer is not rescheduled if it would fire at most this long before the new due time.
+"""The timer is not rescheduled if it is already set to fire at most this long before the new due time.
 
-On a busy node, an early wake-up costs less than rescheduling after every turn (a pass of the node's Raft work). An idle
-follower does reschedule its timer at each heartbeat, so it is not woken between heartbeats.
+On a busy node, waking up early costs less than rescheduling the timer after every iteration of the Raft loop. An idle
+follower still reschedules its timer at each heartbeat, so it is not woken between heartbeats.
 """
 
 
 class TurnTimer:
     """A timer that calls ``fire(due)`` at the time ``due`` of the node's clock, or up to ``EARLY_S`` earlier.
 
-    If ``due`` is already in the past when it is set, ``fire`` receives the time of setting instead. So the caller can
-    measure the event loop's lag.
+    The caller can measure the event loop's lag by comparing the argument of ``fire`` with the current time. To keep
+    that accurate, if ``set`` is called with a time in the past, ``fire`` receives the time of the ``set`` call instead.
     """
 
     def __init__(self, clock: Clock, fire: Callable[[float], None]) -> None:
@@ -35,7 +35,7 @@ class TurnTimer:
         self.due = NEVER
 
     def set(self, due: float) -> None:
-        """Replace the time at which the timer fires. ``NEVER`` changes nothing."""
+        """Set the timer to fire at ``due``. If ``due`` is ``NEVER``, the timer keeps its current setting."""
         if self.due <= due <= self.due + EARLY_S or due == NEVER:
             return
         self.cancel()

@@ -22,18 +22,18 @@ It is far below any deadline that a person sets.
 """
 SWEEP_S_MAX: Final = 0.25
 FEW_WAITERS: Final = 256
-"""With fewer waiters than this, the deadlines are checked only when one is due, or after ``SWEEP_S_MAX``.
+"""With fewer waiters than this, their deadlines are checked only when one is due, or after ``SWEEP_S_MAX``.
 
-Otherwise a node under moderate load would wake up one extra time for every second request. With more waiters the check
-runs soon, to free the finished ones.
+More frequent checks would wake a moderately loaded node one extra time for every two requests. With this many waiters
+or more, the check runs soon, because it also frees the waiters that have finished.
 """
 
 
 class Waiter:
-    """Wraps a ticket, and adds a deadline to it.
+    """A pending operation with a deadline. It wraps a ``Ticket``, the callback that receives the operation's outcome.
 
-    ``appended``: whether the operation may be in the log by now.
-    ``done``: whether the operation has completed, failed, timed out or been abandoned. Later outcomes are ignored.
+    ``appended`` is true once the operation may be in the Raft log. ``done`` is true once the operation has completed,
+    failed, timed out or been abandoned. Any outcome that arrives after that is ignored.
     """
 
     __slots__ = ("_ticket", "appended", "deadline", "done", "what")
@@ -55,7 +55,7 @@ class Waiter:
             self._end().fail(error)
 
     def _end(self) -> Ticket:
-        """Mark the waiter done and return its ticket.
+        """Mark the waiter as done, and return its ``Ticket``, the callback for the operation's outcome.
 
         The waiter drops its reference to the ticket. Otherwise hundreds of finished tickets would stay alive until the
         next check of the deadlines, and fill the CPU's cache.
@@ -67,7 +67,9 @@ class Waiter:
         return ticket
 
     def expire(self) -> None:
-        """Fail with ``Timeout``, whose outcome is unknown if the operation may be in the log."""
+        """Fail the operation with ``Timeout``. If it may already be in the Raft log, the error reports an unknown
+        outcome.
+        """
         if self.appended:
             text = f"The {self.what} was not confirmed within its deadline; it may still take effect."
             self.fail(Timeout(text, outcome=Outcome.UNKNOWN))
@@ -77,7 +79,7 @@ class Waiter:
 
 
 class FutureTicket:
-    """A ticket that puts the outcome into a future, for coroutines to await."""
+    """A ``Ticket`` (callback for an operation's outcome) that resolves a future, so that a coroutine can await it."""
 
     __slots__ = ("future",)
 
@@ -122,7 +124,11 @@ class Waiters:
             self._sweep_at = sweep_at
 
     async def outcome(self, begin: Callable[[Ticket], Waiter | None]) -> Any:
-        """Call ``begin`` with a ticket, and return its result or raise its error. Cancelling abandons the waiter."""
+        """Start an operation with ``begin(ticket)``, wait for it, and return its result or raise its error.
+
+        ``ticket`` is the callback to which the operation reports its outcome. If this coroutine is cancelled, the
+        ``Waiter`` that ``begin`` returned is marked as done, and its outcome is ignored.
+        """
         ticket = FutureTicket(self._loop)
         waiter = begin(ticket)
         try:

@@ -3,10 +3,10 @@
 Invariant: entries are sent only while fewer than ``bytes_max`` are in flight, and only an acknowledgement lowers that
 count. An entry cannot be split, so the last append may overshoot the limit.
 
-Bytes in flight first travel on the link, and then wait for the follower's disk. During a catch-up, few bytes should be
-on the link, where they delay other traffic. A slow disk needs many waiting bytes, because one flush writes all that
-have arrived. So the two amounts are counted separately. The follower reports the arrival of bytes with *receipts*
-(``messages.Receipt``). This module does no I/O.
+Bytes in flight are either on the network link, or waiting for the follower's disk. The two amounts are counted
+separately, because they need different limits. While a follower catches up, few bytes should be on the link, where they
+delay other traffic. But many bytes should wait for a slow disk, because one flush writes all of them. The follower
+reports that bytes have left the link with *receipts* (``messages.Receipt``). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from dkv.raft.link_rate import LinkRate
 
 
 class _Append:
-    """An unacknowledged append. ``ahead_bytes`` of earlier appends were still on the link when it was sent."""
+    """An append that the follower has not acknowledged yet.
+
+    ``ahead_bytes`` is the size of the earlier appends that were still on the network link when this one was sent.
+    """
 
     __slots__ = ("ahead_bytes", "last_index", "sent_at", "size_bytes")
 
@@ -46,10 +49,11 @@ class Window:
         return self.in_flight_bytes >= self._bytes_max or self.fills_link(commit_index)
 
     def fills_link(self, commit_index: int) -> bool:
-        """Whether the follower lacks committed entries, and has as many bytes on its link as the link's speed allows.
+        """Whether sending must wait because the follower is catching up and its network link is full.
 
-        This limit does not apply to followers that are up to date. They may use the whole window, because they form the
-        majority that writes wait for.
+        A follower is catching up if it lacks committed entries. The link is full when the bytes on it reach a limit
+        that depends on its measured speed. Followers that are up to date are exempt and may use the whole flow-control
+        window, because they form the majority that writes wait for.
         """
         is_catching_up = self._acknowledged_index < commit_index
         return is_catching_up and self._on_link_bytes + self._refused_bytes >= self.rate.limit_bytes
@@ -69,8 +73,9 @@ class Window:
     def refused(self) -> None:
         """Record that the follower refused an append, so the appends in flight will not be acknowledged.
 
-        These appends still occupy the link, so they count as in flight until the follower accepts a later message. Each
-        of them causes a refusal of its own, and otherwise each refusal would make the leader send another full window.
+        These appends still occupy the link, so they keep counting as in flight until the follower accepts a later
+        message. The follower will refuse each of them too. If a refusal freed the window, the leader would send another
+        full window after each one.
         """
         self._refused_bytes = self.in_flight_bytes
         self._appends.clear()

@@ -1,10 +1,11 @@
 """Builds TLS contexts from a node's certificate and its trusted authorities, and explains TLS errors in plain words.
 
-One certificate serves both HTTP and the links between nodes. HTTP clients need none, but nodes present theirs to each
-other. Between nodes, the authority and the node's name are verified, but not the address, which may change.
+A node uses the same certificate for HTTP and for its connections to other nodes. HTTP clients need no certificate, but
+nodes authenticate each other. A node verifies a peer's certificate authority and node name, but not its address, which
+may change.
 
-Files are accepted only after the node has completed a handshake with itself, and are always loaded into new contexts.
-So a half-finished or wrong renewal leaves the old certificate in use.
+New certificate files are always loaded into new contexts, and are used only after a test handshake of the node with
+itself. So a half-finished or wrong renewal leaves the old certificate in use.
 
 Every context that verifies a certificate is made here, including the clients' and the testbed's, so all apply the same
 rules.
@@ -79,7 +80,8 @@ def explain(error: BaseException) -> str:
 def misnamed(certificate: Mapping[str, Any], node: str) -> str:
     """Return why the certificate does not belong to ``node``, or "" if it does.
 
-    Its common name or one of its DNS names must have the node's name as the first label, as ``n1.dkv.example`` does.
+    The certificate's common name or one of its DNS names must have the node's name as its first label. For example,
+    ``n1.dkv.example`` is valid for the node ``n1``.
     """
     names = [text for part in certificate.get("subject", ()) for kind, text in part if kind == "commonName"]
     names += [text for kind, text in certificate.get("subjectAltName", ()) if kind == "DNS"]
@@ -99,8 +101,9 @@ def trusting(file: str | os.PathLike[str] | None = None, *, pem: str | None = No
 def _with_our_rules(context: ssl.SSLContext) -> ssl.SSLContext:
     """Set the two verification flags whose defaults Python 3.13 changed, so that all versions behave alike.
 
-    As in curl and Go, an intermediate authority is trusted without its root. An authority needs no keyUsage or key
-    identifier, because ``openssl req -x509`` writes no keyUsage.
+    Partial chains are allowed: as in curl and Go, an intermediate authority can be trusted without its root. Strict
+    checking is off, so an authority's certificate needs no keyUsage or key identifier. The reason is that ``openssl req
+    -x509`` writes no keyUsage.
     """
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
@@ -153,9 +156,10 @@ class Certificates:
         self.refusals = 0
         """The number of failed handshakes."""
         self.lost_host = ""
-        """The advertised ``host`` if an earlier certificate was valid for it and the current one is not, or else "".
+        """The node's advertised ``host`` if a certificate renewal has dropped that name, and otherwise "".
 
-        A host that no certificate was ever valid for is not reported, because that is normal behind a proxy.
+        That is, an earlier certificate was valid for the host and the current one is not. If no certificate was ever
+        valid for the host, the value is "", because that is normal behind a proxy.
         """
         self._node = node
         self._host = host
@@ -227,11 +231,11 @@ def _no_password() -> NoReturn:
 def _first_to_expire(contexts: Contexts, verified: Sequence[Link]) -> Link:
     """Return the certificate of the node's chain that expires first.
 
-    ``verified`` is the chain up to the first trusted authority. Clients may trust only the root, so the certificates up
-    to the root count too, as far as --tls-ca has them.
+    ``verified`` is the chain up to the first trusted authority. Clients may trust only the root, so the remaining
+    certificates up to the root are considered too, if the --tls-ca file contains them.
 
-    An authority may be listed twice, if it was renewed with the same name and key. It then lasts as long as its later
-    certificate, which OpenSSL uses once the earlier one has expired.
+    That file may contain two certificates of one authority, if it was renewed with the same name and key. The later
+    expiry then counts, because OpenSSL switches to the later certificate once the earlier one has expired.
     """
     authorities = contexts.dialling.get_ca_certs(binary_form=True)
     to_root = _chain_under(authorities, contexts.serving, needs_root=True)

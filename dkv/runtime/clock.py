@@ -22,7 +22,11 @@ class MonotonicClock:
     """The machine's monotonic clock, the one that asyncio's loops use as well."""
 
     now = staticmethod(time.monotonic)
-    """Return the seconds since boot. No method wraps the call, because the time is read ~40 times per log entry."""
+    """Return the seconds since boot.
+
+    This is ``time.monotonic`` itself. A wrapper method would be too slow, because the time is read about 40 times per
+    log entry.
+    """
 
     def until(self, due: float) -> float:
         return max(0.0, due - time.monotonic())

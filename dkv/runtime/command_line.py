@@ -46,11 +46,11 @@ class Time(click.types.FloatParamType):
 
 
 class CommandsByTask(click.Group):
-    """A command group whose help lists the commands by task, each with the whole first sentence of its own help.
+    """A command group whose help lists the commands under headings, each with the first sentence of its own help in
+    full.
 
-    ``tasks`` maps a heading to the names of its commands, separated by spaces, the most common command first. Aliases
-    of commands are left out of ``tasks``. Without ``tasks``, the commands are listed in the order in which they were
-    added.
+    ``tasks`` maps each heading to a string of command names, separated by spaces, with the most common command first.
+    Do not list aliases in ``tasks``. Without ``tasks``, the commands are listed in the order in which they were added.
     """
 
     def __init__(self, *arguments: Any, tasks: Mapping[str, str] | None = None, **more: Any) -> None:

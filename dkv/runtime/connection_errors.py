@@ -1,11 +1,11 @@
 """Handles an unexpected exception that occurs while a node serves a connection, by closing that connection.
 
-Code that works for one connection passes such an exception to ``end_connection``, which reports it to the event loop's
-exception handler. The node's handler (``dkv.node.unhandled``) counts and logs it. A disconnect or a malformed request
-is expected, and is not counted.
+A connection's handler passes such an exception to ``end_connection``, which reports it to the event loop's exception
+handler. There ``dkv.node.unhandled`` counts and logs it. A disconnect or a malformed request is expected, and is not
+counted.
 
-Invariant: a failed assertion in Raft, pysyncobj, the log or the state ends the process, even if it occurs while a
-request is handled. The traceback shows which package the assertion belongs to.
+Invariant: a failed assertion in Raft, pysyncobj, the log or the replicated state ends the whole process, even if it
+occurs while a request is handled. The package in which an assertion failed is determined from the traceback.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ MESSAGE: Final = "a connection was closed because of an error"
 
 _OURS: Final = ("dkv.", "pysyncobj.")
 _WITHOUT_DATA: Final = ("dkv.api.", "dkv.net.", "dkv.gossip.", "dkv.faults.", "dkv.protocol.", "dkv.runtime.")
-"""The packages that hold no part of the log or the state, so that their failed assertions are not fatal.
+"""The packages in which a failed assertion closes only the connection, and does not end the process.
 
-A failed assertion in any other package, including one that is added later, ends the process.
+These packages hold no part of the Raft log or of the replicated state. A failed assertion in any other package,
+including one that is added later, ends the process.
 """
 
 

@@ -63,7 +63,10 @@ class RouteMeter:
 
 
 class QueueMeter:
-    """The metrics of the queues in which large requests wait. ``overloaded_until`` is a time on the node's clock."""
+    """The metrics of the queues in which large requests wait.
+
+    ``overloaded_until`` is the time, on the node's clock, until which the node counts as overloaded.
+    """
 
     def __init__(self) -> None:
         self.waiting = self.refused = 0

@@ -1,7 +1,7 @@
 """Writes metrics in the formats of Prometheus and OpenMetrics. Only this module imports prometheus_client.
 
-The library needs about 8 ms for a node's 500 lines, most of it to escape names and labels that never change. So it
-writes each metric only once, as a template, and a scrape fills in the current values.
+prometheus_client needs about 8 ms to format a node's 500 lines, mostly to escape names and labels that never change. So
+it is used only once per metric, to produce a template. Each scrape then fills the current values into the templates.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ Kind = Literal["counter", "gauge", "histogram", "info"]
 Labels = tuple[str, ...]
 
 TEMPLATES_MAX: Final = 512
-"""The maximum number of cached templates: enough for a node's hundred metrics in several scrapers' formats."""
+"""The maximum number of cached output templates. There is one template for each metric and output format.
+
+This is enough for a node's roughly 100 metrics in several formats.
+"""
 _SUFFIXES: Final = {"counter": ("_total",), "gauge": (), "histogram": ("_bucket", "_count", "_sum"), "info": ("_info",)}
 
 
 class Family(NamedTuple):
-    """One metric. ``series`` maps the values of ``labels`` to a number, or for a histogram to a ``Distribution``."""
+    """One metric. ``series`` maps each tuple of label values to a number, or to a ``Distribution`` for a histogram."""
 
     kind: Kind
     name: str

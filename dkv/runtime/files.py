@@ -20,11 +20,11 @@ WRITEBACK_BYTES = 1024 * 1024
 """How many bytes are appended to a new file before the kernel is asked to start writing them to the disk."""
 
 NAME_CHECK_INTERVAL_S = 0.02
-"""How often log commits check that their open files have not been renamed, deleted or replaced.
+"""How often the log's commits check that the open log files have not been renamed, deleted or replaced.
 
-A check in every commit would reduce a single client's write throughput by a tenth. A late check is safe: commits write
-through descriptors, so they never reach a file that has taken over the name. The outcome is the same as if the name had
-changed up to ``NAME_CHECK_INTERVAL_S`` later.
+A check in every commit would reduce a single client's write throughput by a tenth. Checking late is safe, because
+commits write through file descriptors, and so never modify another file that now has the same name. The effect is the
+same as if the file had been renamed up to ``NAME_CHECK_INTERVAL_S`` later.
 """
 
 
@@ -115,8 +115,8 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
 def make_directory(files: Files, directory: Path) -> None:
     """Create ``directory`` and its missing parents, durably. Raises ``OSError``.
 
-    The entry of the deepest directory that already exists is synced too, because the process that created it may have
-    been killed before syncing it.
+    The creation of the deepest directory that already exists is made durable too, by syncing its parent. An earlier
+    process may have created that directory and been killed before the sync.
     """
     path = [directory, *directory.parents]
     there = next((number for number, each in enumerate(path) if each.exists()), len(path) - 1)
@@ -160,7 +160,10 @@ def is_named(path: str, status: os.stat_result, directory_fd: int | None = None)
 
 
 class NameCheckTimer:
-    """Limits the checks that an open file still has its name to one per ``NAME_CHECK_INTERVAL_S``."""
+    """A timer that says when to check again that an open file has not been renamed, deleted or replaced.
+
+    A check is due at most once per ``NAME_CHECK_INTERVAL_S``.
+    """
 
     def __init__(self) -> None:
         self._passed_at = float("-inf")

@@ -61,10 +61,11 @@ _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOT
 
 
 def sync(descriptor: int) -> None:
-    """Make a file or a directory durable. On macOS this takes F_FULLFSYNC, as ``fsync`` leaves it in the drive's cache.
+    """Flush a file or a directory to stable storage.
 
-    The fallback to ``fsync`` is only for a file system without F_FULLFSYNC: after an I/O error a second flush could
-    falsely report success.
+    On macOS this uses F_FULLFSYNC, because ``fsync`` leaves the data in the drive's cache. If F_FULLFSYNC fails,
+    ``fsync`` is tried only if the file system does not support F_FULLFSYNC. An I/O error is raised instead, because a
+    second flush could falsely report success.
     """
     if _F_FULLFSYNC is not None:
         try:
@@ -193,8 +194,8 @@ def resident_bytes() -> int:
 def use_one_heap() -> None:
     """Make all threads allocate from a single glibc heap. Call before any thread starts.
 
-    Otherwise a thread that loads a snapshot cannot reuse the memory that an earlier, replaced state has freed. Threads
-    seldom compete for the heap, since they allocate under the interpreter's lock.
+    With a heap for each thread, the thread that loads a snapshot could not reuse the memory of an old state that
+    another thread has freed. A single heap causes little contention, because threads allocate while holding the GIL.
     """
     with suppress(OSError, ImportError):
         call_libc("mallopt", _M_ARENA_MAX, 1)
@@ -212,10 +213,11 @@ def memory_limits(root: Path = Path("/")) -> list[int]:
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """Yield the memory limit files of this process's cgroup and all its ancestors, since each of them applies.
+    """Yield the paths of the memory limit files of this process's cgroup and all its ancestors. Every such limit
+    applies.
 
-    A container may see its own cgroup at the root, whatever the path says. Without a limit, the file holds "max" in
-    cgroup v2, and a huge number in v1.
+    The root is included, because a container may have its own cgroup mounted there, regardless of the path in
+    ``/proc/self/cgroup``. Without a limit, the file holds "max" in cgroup v2, and a huge number in v1.
     """
     top = root / "sys/fs/cgroup"
     for line in read_text(root / "proc/self/cgroup").splitlines() or ("0::/", "1:memory:/"):

@@ -28,7 +28,10 @@ STOP_S: Final = 2.0
 
 REMIND_S: Final = 60.0
 REMIND_S_MAX: Final = 3600.0
-"""The interval between log lines about the same lasting condition starts at ``REMIND_S``, and doubles up to this."""
+"""The longest interval between log lines about the same persistent problem.
+
+The interval starts at ``REMIND_S``, and doubles after each line until it reaches this value.
+"""
 
 REMINDERS_MAX: Final = 256
 """How many conditions ``Reminders`` tracks before it forgets the oldest.

@@ -1,11 +1,12 @@
 """Defines every metric of a node, with its name, help and labels.
 
-Events are counted in plain numbers, at 0.5 µs per observation; those of prometheus_client take locks, and cost
-3 µs per request. Current values, such as the term, are fetched together as one ``Figures`` object. Both are converted
-to metric families only during a scrape, and ``exposition`` writes those.
+Events are counted in plain Python numbers, at 0.5 µs per observation. The counters of prometheus_client are not used,
+because they take locks and cost 3 µs per request.
+Current values, such as the Raft term, are fetched together as one ``Figures`` object. Counts and current values are
+converted to metric families only during a scrape, and the module ``exposition`` formats them.
 
-Invariant: each ``Distribution`` (histogram) is updated by only one thread. They are kept to about 20, since each adds
-17 lines to a scrape.
+Invariant: each ``Distribution`` (histogram) is updated by only one thread. The number of histograms is kept to about
+20, since each adds 17 lines to a scrape.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ class GossipFigures(Protocol):
 
 
 class GroupFigures(msgspec.Struct, frozen=True):
-    """One Raft group's metrics. The fields from ``has_leader`` on are None unless this node has a serving replica."""
+    """One Raft group's metrics.
+
+    ``has_leader`` and the fields after it are None unless this node has a replica of the group that is serving.
+    """
 
     id: int
     slots: int
@@ -55,7 +59,10 @@ class GroupFigures(msgspec.Struct, frozen=True):
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """A node's metric values at the moment of a scrape. Those in ``_COUNTERS`` count from the process's start."""
+    """A node's metric values at the moment of a scrape.
+
+    The fields that are listed in ``_COUNTERS`` are totals since the process started.
+    """
 
     has_leader: bool = False
     is_leader: bool = False
@@ -239,7 +246,9 @@ class Metrics:
         self.refused_connections = 0
         """The number of refused client connections. The code that refuses one increments it."""
         self.refusing_until = float("-inf")
-        """The time on the node's clock until which the last refused client connection counts as a health problem."""
+        """The time, on the node's clock, until which the node reports a health problem because it refused a
+        connection.
+        """
         self.connection_errors = ConnectionErrors()
         self.queue = QueueMeter()
         self.anonymous_requests = 0
@@ -254,7 +263,7 @@ class Metrics:
         self._process = exposition.ProcessMetrics()
 
     def peer_round_trip(self, peer: str) -> Distribution:
-        """Return a peer's histogram of round trips. The caller may keep it."""
+        """Return the histogram of round-trip times to a peer. The caller may store it and update it directly."""
         return self._round_trips.setdefault(peer, Distribution())
 
     def forget_peer(self, peer: str) -> None:
@@ -262,7 +271,9 @@ class Metrics:
         self._round_trips.pop(peer, None)
 
     def route(self, template: str) -> RouteMeter:
-        """Return a route's meter. The caller may keep it."""
+        """Return the request metrics of the HTTP route with this pattern. The caller may store and update them
+        directly.
+        """
         return self._routes.setdefault(template, RouteMeter(template))
 
     def watch_in_flight(self, source: Callable[[], int]) -> None:

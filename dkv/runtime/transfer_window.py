@@ -11,7 +11,10 @@ import math
 from typing import Final
 
 QUEUE_S: Final = 0.3
-"""How much longer than the base latency a transfer's request may take: half of the shortest election timeout."""
+"""The queueing delay that a bulk transfer may cause, which is half of the shortest election timeout.
+
+The transfer's window shrinks when a request takes more than this much longer than the fastest request.
+"""
 
 GROWTH_FACTOR: Final = 2
 """The window grows by at most this factor per round trip, since a link may let a short burst pass at full speed."""

@@ -1,8 +1,9 @@
 """Writes safely to a stream whose other side may have reset it.
 
-uvloop closes a transport as soon as it sees a reset, and then raises ``RuntimeError`` for a write, a half-close or a
-change of the buffer's limits. That is not an ``OSError``, so it would escape the callers' handlers and end the node.
-Code that does one of these after an ``await`` or in a later callback must use ``write``, or check ``is_closing`` first.
+uvloop closes a transport as soon as it sees a reset. A later write, half-close or change of the buffer's limits then
+raises ``RuntimeError``. Callers catch only ``OSError``, so that error would end the node. The reset can arrive whenever
+the event loop runs. So after an ``await`` or in a callback, use this module's ``write``, or check ``is_closing`` before
+any of these operations.
 """
 
 from __future__ import annotations

@@ -10,10 +10,12 @@ from pathlib import Path
 def expand_home(text: str) -> Path:
     """Return the path with a leading ``~`` or ``~user`` replaced by that home directory.
 
-    A shell leaves ``~`` unexpanded in quotes and in ``--flag=~/x``, and never sees paths in a configuration file or a
-    systemd unit. Earlier versions took ``~`` as a folder's name, so if the file exists only under such a folder, that
-    path is returned. Invariant: the result does not begin with ``~``, so a message never prints a path that a shell
-    would expand differently.
+    dkv has to do this itself, because a shell leaves ``~`` unexpanded in quotes and in ``--flag=~/x``, and never sees
+    the paths in a configuration file or a systemd unit.
+
+    Earlier versions treated ``~`` as the literal name of a folder. So if the file exists only under a folder named
+    ``~``, that path is returned, made absolute. Invariant: the result never begins with ``~``, so a path that is copied
+    from a message into a shell names the same file.
     """
     path = Path(os.path.expanduser(text))
     if not os.path.lexists(path) and os.path.lexists(text):
@@ -22,9 +24,10 @@ def expand_home(text: str) -> Path:
 
 
 def pem_encoding_hint(*paths: str | os.PathLike[str]) -> str:
-    """Return advice, for an error message, about the first of these PEM files that is in UTF-16 or UTF-32, or "".
+    """Return a hint for an error message if one of these PEM files is in UTF-16 or UTF-32, and otherwise "".
 
-    OpenSSL cannot parse such a file, and reports only that it found nothing in it.
+    The hint names the first such file. OpenSSL cannot parse these encodings, and reports only that it found nothing in
+    the file.
     """
     import json  # Imported late, so that commands start faster.
 

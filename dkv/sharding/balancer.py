@@ -35,21 +35,21 @@ from dkv.sharding.tasks import Bell, outcomes, successes
 POLL_INTERVAL_S = 0.5
 BUSY_POLL_INTERVAL_S = 0.05
 BUSY_S: Final = 3.0
-"""How long after a change the balancer polls the nodes more often.
+"""For this long after a change, the balancer polls the nodes more often, as long as the planner has more to do.
 
-It normally polls every ``POLL_INTERVAL_S``. During ``BUSY_S`` it polls every ``BUSY_POLL_INTERVAL_S``, as long as the
-planner has more to do.
+It then polls every ``BUSY_POLL_INTERVAL_S`` instead of every ``POLL_INTERVAL_S``.
 """
 REPORT_TIMEOUT_S: Final = 0.5
 """How long the nodes have to send their reports."""
 LOAD_CHECK_INTERVAL_S: Final = 10.0
-"""The interval between two checks for hot slots."""
+"""The interval between two checks for hot slots, the hash classes of keys that get unusually many requests."""
 TRANSFER_PAUSE_S: Final = 5.0
 """The pause after a failed transfer of leadership, since each attempt holds up the group's writes."""
 
 Enable = Callable[[Sequence[Command], float], Awaitable[None]]
-"""``enable(commands, deadline)`` writes the commands together with the feature level that they need, if all members
-support that level.
+"""The type of the callback ``enable(commands, deadline)``, which writes commands that need a newer feature level.
+
+It raises the cluster's feature level in the same write, provided that all members support that level.
 """
 
 log = logging.getLogger(__name__)
@@ -80,11 +80,11 @@ class Balancer:
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
         self.announce_choice: Callable[[NodeId], None] = lambda node: None
-        """A callback that the node installs. It is called with the target when an operator moves a leadership."""
+        """A callback, set by the node, that gets the target node when an operator moves a group's leadership."""
 
     @property
     def unstable(self) -> Collection[NodeId]:
-        """The nodes to which no leadership is moved back, because they had faults recently.
+        """The nodes that had faults recently. The balancer does not make them leaders again for now.
 
         Empty unless this node leads the home group (group 1).
         """
@@ -183,7 +183,7 @@ class Balancer:
     # ---- orders from operators and from membership changes
 
     async def configure(self, order: SettingsOrder, deadline: float) -> None:
-        """Change the settings of sharding. If the cluster has one group, this begins its sharding."""
+        """Change the sharding settings. If the cluster is not sharded yet, this turns sharding on."""
         replica = self._routing.led(self._home.id).replica
         await self._routing.confirm(deadline)
         async with self._editing:

@@ -1,9 +1,9 @@
 """Periodic comparison of the replicas' digests (hashes of their states), to detect a wrong state.
 
 Checksums prove that a file holds the bytes that were written, but not that these bytes were correct. So each node asks
-the other voters of its groups for their digests at recent indexes. A node judges only itself: it reports any
-difference, and it raises ``Damaged`` if a majority of a group contradicts it. The comparison writes nothing to the Raft
-log.
+the other voters of its groups for their digests at recent log indexes. A node reports any difference, but acts only on
+its own state: it raises ``Damaged`` if a majority of a group agrees on a digest that differs from its own. The
+comparison writes nothing to the Raft log.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ class Digests(Request, frozen=True):
 
 
 class Comparison(NamedTuple):
-    """The result of comparing one replica with the other voters that have an index in common with it.
+    """The result of comparing one replica's digests (state hashes) with those of the group's other voters.
 
-    ``contradicted_at`` is an index at which a majority of all voters has the same digest, and this node has another.
+    A voter can be compared only if both have a digest for the same log index. ``contradicted_at`` is an index at which
+    a majority of all voters agrees on a digest that differs from this node's.
     """
 
     agreeing: frozenset[NodeId]
@@ -68,7 +69,11 @@ def compare(mine: DigestsByIndex, others: Mapping[NodeId, DigestsByIndex], voter
 
 
 def digests_of(machine: KeyValue) -> dict[int, str]:
-    """A replica's recent digests. The current index is included, since idle replicas have that one in common."""
+    """Return hashes of a replica's state at recent log indexes, by index.
+
+    The current index is always included, because all replicas of an idle group are at that index and can be compared
+    there.
+    """
     return machine.recent_digests | {machine.applied_index: machine.digest()} if machine.applied_index else {}
 
 

@@ -8,8 +8,10 @@ from typing import Final
 from dkv.slots import SLOTS, slot_of
 
 WINDOW_S: Final = 4.0
-"""The length of a measuring window. Two windows fit between two of the balancer's checks for hot slots, so a check
-never sees the load from before the last move of slots.
+"""The length of the time window over which the load of each slot is measured.
+
+Two windows fit between two of the balancer's checks for hot slots. So a check always uses a window that began after the
+previous check, and never sees the load from before that check moved slots.
 """
 
 

@@ -1,8 +1,8 @@
-"""Defines a group of which this node has a replica, and the queue in which requests wait for locked keys.
+"""Defines ``LocalGroup``, this node's replica of a Raft group with a queue for requests whose keys are locked.
 
-Writes and reads join the queue before they go to the group's store. The queue only provides fairness: the replicated
-state decides which requests are allowed (``dkv.kv.sharded.state``). Without the queue, a stream of small transactions
-could keep a scan, a move of slots or a single write waiting for ever.
+Writes and reads join the queue before they go to the group's store. The queue only provides fairness. Correctness is up
+to the replicated state, which decides which requests are allowed (``dkv.kv.sharded.state``). Without the queue, a
+stream of small transactions could keep a scan, a move of slots or a single write waiting for ever.
 """
 
 from __future__ import annotations
@@ -27,15 +27,18 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 QUEUE_MAX: Final = 1024
-"""The maximum length of one group's queue for locked keys. A node accepts this many requests from its clients."""
+"""The maximum number of requests that may wait for locked keys in one Raft group.
+
+It equals the number of client requests that a node accepts at once.
+"""
 _NOTHING: Final = Ownership()
 
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """One request in a group's queue for locked keys.
+    """One request in a Raft group's queue of requests that wait for locked keys.
 
-    ``locks`` is true if the request will itself lock its keys, for longer than one log entry.
+    ``locks`` is true if the request will lock its keys itself, and keep them locked across several log entries.
     """
 
     key_set: KeySet
@@ -44,9 +47,9 @@ class Place:
 
 
 class LocalGroup:
-    """This node's replica of a group, with its store and its queue.
+    """This node's replica of a Raft group, with its store and its queue of requests that wait for locked keys.
 
-    ``held`` has the states that are kept for scans over several groups.
+    ``held`` has the old versions of the group's state that snapshot scans over several groups are still reading.
     """
 
     def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
@@ -111,9 +114,9 @@ class LocalGroup:
         return False
 
     def follow(self) -> None:
-        """Wake the requests that wait for locked keys, or fail them if the leadership was lost.
+        """Wake the requests that wait for locked keys, or fail them if this node is no longer the leader.
 
-        Called after each turn (a pass of the node's Raft work).
+        Called after each iteration of the Raft loop.
         """
         (index, led), self._followed = self._followed, (self.replica.applied_index, self.replica.is_leader)
         if led and not self.replica.is_leader:
@@ -123,10 +126,11 @@ class LocalGroup:
             self._checkpoint_if_shrunk()
 
     def _checkpoint_if_shrunk(self) -> None:
-        """Ask for a checkpoint once moves of slots have taken away half of the group's state.
+        """Request a checkpoint once half of the group's data has been moved to other groups.
 
-        Dropping slots adds little to the log, so no checkpoint would be due for a long time. Until then, every restart
-        and every new replica would load the dropped rows from the old checkpoint.
+        Checkpoints are normally triggered by the growth of the log, and dropping the moved keys adds little to the log.
+        Without a new checkpoint, every restart and every new replica would keep loading the dropped keys from the old
+        one.
         """
         phase = self.ownership.phase
         size_bytes = self.replica.machine.size_bytes

@@ -1,14 +1,16 @@
 """The reconciler, which makes this node's replicas match the placement table.
 
 It runs at every node of a sharded cluster. It opens and closes replicas, and reports to the balancer. For each group
-that this node leads, it runs the ``LeaderDuties``: changing voters, moving slots away, and ending transactions that
-their coordinators abandoned. Each duty reads the current state and continues from there, so a new leader can take over
-at any point.
+that this node leads, it runs the ``LeaderDuties``: changing voters, moving slots to other groups, and ending
+transactions that their coordinators abandoned. Each duty reads the current state and continues from there, so a new
+leader can take over at any point.
 
-Invariant: a replica is closed only when a *confirmed* table does not list this node for its group. Confirmed means read
-linearizably from the home group (group 1), which stores the table. The replica's files stay, because a node that forgot
-its log could later vote for a candidate that lacks committed entries. The files are marked as closed, so that damage to
-them counts only if a confirmed table lists this node again.
+Invariant: a replica is closed only when a *confirmed* table does not list this node for its group. A table is confirmed
+if it was read linearizably from the home group (group 1), which stores it.
+
+A closed replica's files are kept, because a node that forgot its log could later vote for a candidate that lacks
+committed entries. The files are marked as closed, and damage to them is ignored until a confirmed table lists this node
+for the group again.
 """
 
 from __future__ import annotations
@@ -60,16 +62,21 @@ POLL_AFTER_DUTY_S: Final = 0.02
 """The reconciler polls every ``POLL_INTERVAL_S``, and also ``POLL_AFTER_DUTY_S`` after a duty has finished."""
 ORPHANED_S: Final = 1.0
 ORPHANED_S_MAX: Final = 5.0
-"""The time limits for a transaction that holds keys and may have been abandoned by its coordinator.
+"""A transaction that has kept keys locked for this long is ended, even if its coordinator is still working on it.
 
-After ``ORPHANED_S`` the transaction is ended, unless its coordinator says that it is still working on it. After
-``ORPHANED_S_MAX``, a request's usual deadline, it is ended anyway. Ending a live transaction by mistake only costs a
-retry.
+This is a request's usual deadline. After the shorter ``ORPHANED_S``, the transaction is already ended unless its
+coordinator confirms that it is still working on it. Ending a live transaction by mistake only costs a retry.
 """
 STALE_S: Final = 10.0
-"""How long a finished transaction is remembered, unless its coordinator says earlier that it has the results."""
+"""How long a group keeps the record of a finished transaction.
+
+The record is dropped earlier if the transaction's coordinator reports that it has received the results.
+"""
 SETTLED_MAX: Final = 256
-"""The maximum number of abandoned transactions that a group ends in one poll, and of finished ones it forgets."""
+"""The maximum number of abandoned transactions that a group's leader ends in one poll of the reconciler.
+
+The same limit applies to the records of finished transactions that it drops.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -81,8 +88,10 @@ class Report(Request, frozen=True):
 class HandOver(GroupRequest, frozen=True):
     """Asks a group's leader to transfer its leadership to ``target``.
 
-    ``drains`` is set for a transfer that an operator ordered, which waits for the entries in flight until the deadline,
-    and not only for an election timeout. The name of this class is part of the protocol.
+    The leader first waits for its entries in flight, normally for at most an election timeout. If ``drains`` is set, it
+    waits until the request's deadline. That is used for a transfer that an operator ordered.
+
+    The name of this class is part of the protocol.
     """
 
     target: NodeId
@@ -90,7 +99,7 @@ class HandOver(GroupRequest, frozen=True):
 
 
 class StoredReplicas(Protocol):
-    """The groups of which this node has files, and which of them it has closed."""
+    """The Raft groups for which this node has files on disk, and which of these replicas are marked as closed."""
 
     @property
     def groups(self) -> tuple[GroupId, ...]: ...
@@ -182,8 +191,9 @@ class Reconciler:
             self._tasks.spawn(carry_out())
 
     def _is_unclosed(self, group: GroupId) -> bool:
-        """Whether the replica is open, or has files that are not marked as closed yet. The latter happens if the
-        replica moved away while this node was down.
+        """Whether this node's replica of the group is open, or has files that are not marked as closed yet.
+
+        Unmarked files remain if the replica was moved to another node while this node was down.
         """
         stored = self._stored
         has_files = stored is not None and group in stored.groups and group not in stored.closed_replicas
@@ -262,10 +272,10 @@ def _ended_epoch(local: LocalGroup) -> int:
 STEP_S: Final = 5.0
 """The timeout of one step of a leader's task (see ``LeaderDuties``). After a timeout the task starts again."""
 CATCH_UP_COPIES_MAX: Final = 200
-"""The maximum number of times that a move of slots copies changed keys before it freezes the slots.
+"""The maximum number of catch-up copies while slots (hash classes of keys) move to another Raft group.
 
-This many copies take some seconds. The slots are then frozen even if the target group has not caught up with the
-writers.
+Each copy sends the keys that were written since the previous one. After this many, which take some seconds, writes to
+the slots are frozen even if the target group has not caught up.
 """
 COPY_BYTES_MIN: Final = 8 * 1024
 """The size of the first batch of keys that a move of slots copies, and the minimum size of later batches.
@@ -310,8 +320,10 @@ class LeaderDuties:
             await self._host.remove_voter(group, spare[0], self._deadline())
 
     async def free(self, local: LocalGroup, record: Record, *, inquires: bool) -> None:
-        """End a transaction that holds keys here. With ``inquires``, first ask its coordinator, and leave the
-        transaction alone if the coordinator is still working on it.
+        """End a transaction that keeps keys locked in this group and may have been abandoned.
+
+        If ``inquires`` is true, first ask the transaction's coordinator, and do nothing if it is still working on the
+        transaction.
         """
         if inquires and await self._coordinator.is_still_coordinated(record.txn):
             await asyncio.sleep(INQUIRY_S)
@@ -321,9 +333,9 @@ class LeaderDuties:
             await self._coordinator.settle(record.txn, record.groups, self._deadline())
 
     async def forget(self, local: LocalGroup, records: list[Record]) -> None:
-        """Forget transactions that have finished here, after making sure that they have finished in all groups.
+        """Drop this group's records of finished transactions, after making sure that they have finished in all groups.
 
-        Until then, the other groups may need this group's votes.
+        A record must not be dropped earlier, because the other groups may need this group's two-phase commit vote.
         """
         ends = await outcomes(
             {each.txn: self._coordinator.settle(each.txn, each.groups, self._deadline()) for each in records}
@@ -332,8 +344,10 @@ class LeaderDuties:
             await self._writes.step(local.id, Forget(txns), None, self._deadline())
 
     async def move(self, local: LocalGroup, move: Move) -> None:
-        """Drive a move of slots from the source's leader: copy until the target has caught up, freeze the slots, copy
-        the rest, and drop the source's rows.
+        """Move slots (hash classes of keys) to another Raft group. Runs at the leader of the source group.
+
+        Copy the keys until the target group has caught up, freeze writes to the slots, copy the remaining changes, and
+        then delete the keys from the source group.
         """
         slots = list(move.slots)
         epoch = move.epoch
@@ -361,7 +375,9 @@ class LeaderDuties:
             await self._step(move.source, Drop(epoch, keys, after is None))
 
     def _migration(self, move: Move) -> Migration | None:
-        """The source's ``Migration``, or None if this node's replica has not begun the move or has finished it."""
+        """Return the state of ``move`` in this node's replica of the source group, or None if the move is not in
+        progress.
+        """
         shard = self._routing.led(move.source).replica.machine.shard
         return (
             shard.migration

@@ -1,9 +1,10 @@
 """Makes a revoked access token stop working in all groups, although only the home group (group 1) stores tokens.
 
-A request that changes a token is answered once every member has applied the change. If a member does not confirm that,
-the answer waits for as long as a node needs to notice that it is cut off from the home group. If the cluster has any
-tokens, a node that is cut off serves no keys until it has caught up again. The sharded store checks that before each
-request.
+A request that changes a token is answered only once every member has applied the change. If a member does not confirm
+that, the answer is delayed until that member must have noticed that it is cut off from the home group.
+
+A node that is cut off serves no keys until it has caught up again, unless the cluster has no tokens at all. The sharded
+store checks this before each request.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ class Revocation:
         self._tasks = tasks
         self._notice_s = notice_s
         self._gap_s = notice_s / 4
-        """How long the node keeps serving without knowing the leader of group 1. Most elections take less time."""
+        """How long the node keeps serving keys while it knows no leader of group 1, which stores the access tokens.
+
+        Most elections take less time.
+        """
         self._heard_at = float("-inf")
         self._is_behind = False
         self._system: Mapping[str, Row] = {}
@@ -78,7 +82,11 @@ class Revocation:
             )
 
     async def spread(self) -> None:
-        """Wait until each member has applied the latest entries of group 1, or must have noticed that it is cut off."""
+        """Wait until a change of an access token has taken effect on every member.
+
+        Each member must either confirm that it has applied the latest entries of group 1, which stores the tokens, or
+        have had enough time to notice that it is cut off.
+        """
         routing = self._routing
         until = routing.clock.now() + self._notice_s + self._gap_s
         members = [each.identity for each in routing.directory.members()]

@@ -27,8 +27,9 @@ from dkv.slots import HOME
 
 PAUSE_S = 0.002
 PAUSE_S_MAX = 0.05
-"""The pause between two attempts. It starts at ``PAUSE_S``, about the time of one commit, and doubles up to
-``PAUSE_S_MAX``, about the time that a group takes to replace a dead leader.
+"""The longest pause between two attempts of a request: about the time that a group takes to replace a dead leader.
+
+The pause starts at ``PAUSE_S``, about the time of one commit, and doubles up to this value.
 """
 LEADER_WAIT_S: Final = 1.5
 """How long a request waits for a group without a leader. This is longer than an election takes."""
@@ -58,14 +59,17 @@ class GroupRequest(Request, frozen=True):
 
     @property
     def is_bulk(self) -> bool:
-        """Whether the answer may be large, so that an attempt waits beyond ``attempt_s`` while it crosses a
-        slow link.
+        """Whether the answer may be large. If so, the sender waits beyond ``attempt_s`` while the answer is still
+        arriving.
         """
         return False
 
 
 class HasFrozen(GroupRequest, frozen=True):
-    """Asks the source group of the move numbered ``epoch`` whether it has given up the slots."""
+    """Asks a group whether it has stopped serving the slots that it is moving to another group.
+
+    ``epoch`` is the number of that move.
+    """
 
     epoch: int
 
@@ -80,10 +84,12 @@ class Mirrored(Protocol):
 
 
 class Routing:
-    """Maps slots to groups and groups to nodes, and retries requests until they reach a leader.
+    """Maps slots (hash classes of keys) to Raft groups and groups to nodes, and retries requests until they reach a
+    leader.
 
-    ``local`` has this node's replicas. ``owners`` maps each slot to its group, and near the end of a move it names the
-    target before the table does. The callbacks in ``on_table`` are called when the table has changed.
+    ``local`` has this node's replicas. ``owners`` maps each slot to its group. It can be ahead of the placement table:
+    near the end of a move of slots, it already names the target group. The callbacks in ``on_table`` are called when
+    the table has changed.
     """
 
     def __init__(self, home: LocalGroup, directory: Directory, rpc: Rpc, clock: Clock) -> None:
@@ -141,7 +147,11 @@ class Routing:
                 self.owners[slot] = move.target
 
     async def catch_up(self, attempt: int, deadline: float) -> None:
-        """After a group has refused a key, learn the key's new group or wait a moment. Raises ``Timeout``."""
+        """Prepare the retry of a request that a group refused because the key is moving or locked. Raises ``Timeout``.
+
+        If the key's slot has a new group, the routing is updated. Otherwise there is a short pause, except after the
+        first attempt.
+        """
         move = self.table.move
         if move is not None and move.epoch > self._frozen_epoch and await self._is_frozen(move, deadline):
             self._frozen_epoch = max(self._frozen_epoch, move.epoch)
@@ -207,10 +217,10 @@ class Routing:
     async def ask(
         self, request: GroupRequest, answer: type[T], deadline: float, *, repeats: bool = False, nearby: bool = False
     ) -> T:
-        """Send a request to its group's leader or, with ``nearby``, first to this node's replica.
+        """Send a request to its group's leader, and return the answer. With ``nearby``, try this node's replica first.
 
-        The request is retried as long as it certainly had no effect. ``repeats`` says that it is harmless to execute
-        the request twice. In that case it is also retried when its outcome is unknown.
+        A failed attempt is retried if it certainly had no effect. Pass ``repeats`` if executing the request twice is
+        harmless. An attempt with an unknown outcome is then retried too.
         """
         group = request.group
         give_up = self._leader_deadline(deadline)
@@ -249,8 +259,10 @@ class Routing:
                 node = self.leader(group)
 
     def _leader_deadline(self, deadline: float) -> float:
-        """Return when to stop waiting for a leader. That is well before the client's deadline, so that the client still
-        learns that nothing was changed.
+        """Return the time at which to stop waiting for a group to elect a leader.
+
+        It is well before the client's ``deadline``, so that the client gets an error saying that nothing was changed,
+        instead of timing out.
         """
         now = self.clock.now()
         return now + min(LEADER_WAIT_S, (deadline - now) / 2)

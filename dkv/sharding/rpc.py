@@ -3,8 +3,8 @@
 Sharding, watches and backups register their handlers with ``Rpc``.
 
 Invariant: a request is served at most once, even if a link duplicates its frame. A process remembers which requests it
-has served, but forgets them in a restart. So each process has a random incarnation id (``life`` in the code), and a
-request names the incarnation that is to serve it.
+has served, but a restart erases that memory. So each process has a random incarnation id (``life`` in the code). A
+request carries the id of the process that it is meant for, and a restarted node does not serve it.
 
 A request that is refused before it is sent has the outcome "not applied". If it was sent and gets no answer, the
 outcome is "unknown". Requests are identified on the wire by the name of their class, so these classes must not be
@@ -47,16 +47,19 @@ CHANNEL: Final[GroupId] = 0
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
 """The size limit of an answer, which must fit into one frame."""
 SERVED_MAX: Final = 8192
-"""How many requests of other nodes are served at once: twice what one group accepts."""
+"""The maximum number of requests from other nodes that are served at once. It is twice one Raft group's limit."""
 NUMBERS_KEPT: Final = 4096
 LIVES_KEPT: Final = 64
-"""The number of sender processes for which a node remembers request numbers, to detect duplicate frames.
+"""The number of sending processes whose request numbers a node remembers, in order to detect duplicate frames.
 
-It remembers the last ``NUMBERS_KEPT`` numbers of each. A request that has been overtaken by ``NUMBERS_KEPT`` later ones
-is dropped, since it may have been served already.
+For each process, the last ``NUMBERS_KEPT`` numbers are remembered. A request with an even older number is dropped,
+since it may have been served already.
 """
 MARGIN_S: Final = 0.05
-"""The serving node times out this much earlier than the caller, so that its more exact error arrives in time."""
+"""The node that serves a request times out this much earlier than the caller.
+
+The caller then receives the serving node's error, which is more precise than its own timeout would be.
+"""
 BULK_S_MAX: Final = 120.0
 """How long a large answer may take to arrive.
 
@@ -190,7 +193,8 @@ class Rpc:
     async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER) -> T:
         """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``.
 
-        Another node gets at most ``serve_s`` to serve it. The rest of the time is for the link.
+        A remote node may spend at most ``serve_s`` on the request. The remaining time until ``deadline`` is for the
+        network.
         """
         if node == self.me:
             value: T = await self._handlers[type(request).__name__][1](request, deadline)
@@ -204,10 +208,11 @@ class Rpc:
     async def ask_for_bulk(
         self, node: NodeId, request: Request, answer: type[T], timeout_s: float, deadline: float = NEVER
     ) -> T:
-        """Like ``ask``, but wait beyond ``timeout_s`` while the answer may still be arriving on a slow link.
+        """Like ``ask``, for a large answer: keep waiting after ``timeout_s`` while the answer may be crossing a slow
+        link.
 
-        A link delivers in order, so the answer counts as lost only once the answer to a later request has arrived. If
-        the node is dead, the link closes, which fails the request.
+        A link delivers in order. So the answer is considered lost only when the answer to a later request arrives
+        first. If the node is dead, the link closes, which fails the request.
         """
         now = self._clock.now()
         if node == self.me:

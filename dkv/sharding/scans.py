@@ -1,6 +1,7 @@
 """Scans in a sharded cluster.
 
-Each group returns a page, and the pages are merged up to the smallest key at which any of them ends.
+Each Raft group returns a sorted page of its keys, and these pages are merged. The merged page stops at the earliest
+point where a group's page was cut off, because that group's later keys are unknown.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ from dkv.store.cursors import NO_CUT, Cursor, Held, Position, decode_cursor, enc
 from dkv.store.scans import AGAIN, Scans, next_token, query_of
 
 SPARE_KEYS: Final = 12
-"""Each group is asked for 1.5 times its share of a page plus this many keys, so that a second round is rare."""
+"""The number of extra keys that a scan requests from each Raft group, so that it rarely has to ask a second time.
+
+Each group is asked for 1.5 times the page size divided by the number of groups, plus this many keys.
+"""
 
 Holds = dict[GroupId, Held]
 
@@ -50,18 +54,20 @@ class ReadPage(GroupRequest, frozen=True):
 
     @property
     def level_across_groups(self) -> Level:
-        """The consistency level between the groups' pages. ``NONE`` means that they need not show the same moment.
+        """The consistency level at which the groups' pages are combined. With ``NONE`` they may show different moments.
 
-        It is ``NONE`` for a scan with a delimiter that keeps no state. Such a page of folders covers all keys in these
-        folders, so showing one moment would require locking out every writer.
+        It is the scan's own level, except for a scan that lists folders (by a delimiter) and is not a snapshot scan. A
+        page of folders depends on all keys in those folders, so reading it at one moment would require blocking every
+        writer.
         """
         return Level.NONE if self.query.delimiter and not self.holds else self.freshness.level
 
 
 class Paged(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to ``ReadPage``. In the rows, ``expires_ms`` is the remaining time to live.
+    """A group's answer to ``ReadPage``. In the rows, ``expires_ms`` is the remaining time to live.
 
-    ``number`` identifies the state that the group keeps for later pages, and is 0 if it keeps none.
+    If the group keeps a snapshot of its state for the scan's later pages, ``number`` is the snapshot's id. Otherwise it
+    is 0.
     """
 
     page: Page
@@ -86,7 +92,7 @@ class CountKeys(GroupRequest, frozen=True):
 
 
 class Counted(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to ``CountKeys``. Unless ``last`` is None, the keys after it are still to be counted."""
+    """The answer to ``CountKeys``. If ``last`` is set, the count is partial, and must be continued after that key."""
 
     count: int
     last: str | None
@@ -126,7 +132,8 @@ def merged(pages: Collection[Page], limit: int) -> Page:
 class ShardedScans:
     """Implements ``Keys.scan`` for a sharded cluster.
 
-    ``unsharded`` continues the scans whose state was kept before the cluster was sharded, and runs the long counts.
+    ``unsharded`` is the implementation for a single group. It continues the snapshot scans that began before the
+    cluster was sharded, and runs the key counts that take more than a page.
     """
 
     def __init__(
@@ -170,9 +177,10 @@ class ShardedScans:
         return self._unsharded.page_bytes(scan, [local.replica.machine for local in self._routing.local.values()])
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
-        """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment.
+        """Count the keys with the scan's prefix, by adding up the counts of all Raft groups.
 
-        Each group first waits for the open transactions that lock keys under the prefix, except at level ``none``.
+        No key is counted in two groups, even while it moves. But the groups are not counted at the same moment. Except
+        at level ``none``, each group first waits for the open transactions that lock keys under the prefix.
         """
         self._require_counts_and_folders()
         prefix = scan.prefix or ""
@@ -299,17 +307,17 @@ class ShardedScans:
 def effective(level: Level, min_index: int) -> Level:
     """Return the read level that a sharded cluster uses in place of the requested one.
 
-    A read at level ``none`` with a ``min_index`` does not say which group's index is meant, and ``weak`` needs a single
-    leader. So both become linearizable reads.
+    Two kinds of read become linearizable, because they assume a single Raft group. Level ``weak`` relies on a single
+    leader. Level ``none`` with a ``min_index`` does not say which group's log the index refers to.
     """
     return Level.LINEARIZABLE if level is Level.WEAK or (level is Level.NONE and min_index) else level
 
 
 async def _filled(read: Callable[[Query], Awaitable[list[Page]]], query: Query, groups: int) -> Page:
-    """Read a page, asking each group for only its share of the keys.
+    """Read one page of a scan from several Raft groups, asking each group for only a fraction of the page's keys.
 
-    If the merged page comes out short because one group had more than its share, ask all groups again for the full
-    limit.
+    If one group has more matching keys than it was asked for, the merged page may be too short. All groups are then
+    asked again for a full page.
     """
     share = min(query.limit, 3 * query.limit // (2 * groups) + SPARE_KEYS)
     pages = await read(replace(query, limit=share))

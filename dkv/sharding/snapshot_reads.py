@@ -1,12 +1,13 @@
-"""Snapshot reads, which see several groups as of one moment, by optimistic validation.
+"""Snapshot reads, which see several Raft groups as of one moment, by optimistic validation.
 
-The sharded store uses them for batches of gets and for scans. Each group is read, and then asked whether the data read
-is unchanged. If all groups say so, all values were current together between the two rounds. If not, the read is retried
-under a read lock (a *hold*). Such a read is also valid if every group confirms that the lock was not released in
-between. No clock is relied on.
+The sharded store uses them for batches of gets and for scans. First each group is read. Then each group is asked
+whether that data is still unchanged. If all say yes, all the values were current at one moment between the two rounds.
+If not, the read is retried under a read lock (a *hold*). The retry is also valid if every group confirms that it kept
+the lock throughout. Correctness does not depend on clocks.
 
-Keys under a read-locked prefix still expire, and a page may show the expiries in different groups in any order. That is
-safe, because no write to the page's keys can have depended on these expiries.
+A read lock on a prefix does not stop its keys from expiring. So a page may show a key in one group as expired, and a
+key in another group that expired earlier as present. That is safe, because no write to the page's keys can have
+depended on these expiries.
 """
 
 from __future__ import annotations
@@ -45,9 +46,10 @@ T = TypeVar("T")
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a snapshot read covers: these ``keys``, or the keys with ``prefix`` after ``after`` and up to ``last``.
+    """The keys that a snapshot read covers: either the listed ``keys``, or a range of keys.
 
-    ``hold`` is the read lock that was taken on them in all groups before they were read, if there is one.
+    The range consists of the keys with ``prefix`` that are greater than ``after`` and not greater than ``last``.
+    ``hold`` identifies the read lock that protects these keys in all groups, if one was taken before the read.
     """
 
     keys: Sequence[str] = ()
@@ -70,10 +72,11 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies the state of a group that was read, and the node that read it.
+    """Identifies the version of a Raft group's state that a read saw, and the node that served the read.
 
-    ``epoch`` is the number of the group's last move of slots, and ``owned`` has the slots that it owns (``Ownership``).
-    ``ends_ms`` is the earliest expiry among the rows that were read, or 0 if none of them expires.
+    ``epoch`` is the number of the last move of slots (hash classes of keys) into or out of the group. ``owned`` has the
+    slots that the group owned (see ``Ownership``). ``ends_ms`` is the earliest expiry time among the rows that were
+    read, or 0 if none of them expires.
     """
 
     node: NodeId
@@ -86,10 +89,10 @@ class StateVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Freshness(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How new the state for a read must be.
+    """How up to date a replica's state must be to serve a read.
 
-    ``revision`` is the greatest revision that the reader has already seen. A replica that is behind it is read
-    linearizably.
+    ``revision`` is the greatest revision that the reader has already seen. If the replica has not reached that
+    revision, the read is made linearizable.
     """
 
     level: Level = Level.LINEARIZABLE
@@ -145,9 +148,10 @@ class SnapshotReads:
     async def take(
         self, span: Span, collect: Callable[[dict[GroupId, Span]], Awaitable[T]], level: Level, deadline: float
     ) -> T:
-        """Run ``collect``, which reads and verifies the groups' spans, until it no longer raises ``SlotMoved``.
+        """Perform a read of several Raft groups, retrying until it has seen all of them at one moment.
 
-        Retries that span several groups run under a read lock, except at the level ``none``.
+        ``collect`` gets each group's part of ``span``, reads the parts and verifies them. It raises ``SlotMoved`` to
+        request a retry. A retry over several groups first takes a read lock on the keys, except at the level ``none``.
         """
         attempts = count()
         while True:
@@ -167,8 +171,10 @@ class SnapshotReads:
     async def verify(
         self, spans: Mapping[GroupId, Span], versions: Mapping[GroupId, StateVersion], level: Level, deadline: float
     ) -> None:
-        """Raise ``SlotMoved`` unless each slot was read at exactly one group, and all reads were current at one
-        moment.
+        """Check that the reads of several Raft groups form a consistent snapshot. Raises ``SlotMoved`` if they do not.
+
+        Each slot (hash class of keys) must have been read from exactly one group, and all values must have been current
+        at one moment.
         """
         prefix = next(iter(spans.values())).prefix
         if prefix is not None:
@@ -184,7 +190,10 @@ class SnapshotReads:
     async def ask_all(
         self, requests: Sequence[GroupRequest], answer: type[T], deadline: float
     ) -> dict[GroupId, T | DkvError]:
-        """Send the requests concurrently, each to this node's replica if it has one."""
+        """Send the requests to their Raft groups concurrently, and return each group's answer or error.
+
+        A request goes to this node's own replica of its group, if there is one.
+        """
         ask = self._routing.ask
         return await outcomes({each.group: ask(each, answer, deadline, repeats=True, nearby=True) for each in requests})
 
@@ -232,8 +241,10 @@ class SnapshotReads:
         return self._require_open(local)
 
     def _require_open(self, local: LocalGroup) -> LocalGroup:
-        """Return ``local``, unless that replica was closed meanwhile and its state is being freed. In that case raise
-        ``NoLeader``, or ``SlotMoved`` if the group has been opened again.
+        """Return the replica ``local`` if it is still open. A closed one must not be read, as its state is being freed.
+
+        Raises ``NoLeader`` if this node no longer has the group, or ``SlotMoved`` if the replica was closed and opened
+        again.
         """
         if self._routing.hosted(local.id) is not local:
             raise elsewhere()

@@ -1,12 +1,14 @@
-"""Tracks a node's startup until its replicas have loaded, have caught up and are voters.
+"""Tracks a node's startup, which is complete when its replicas have loaded, have caught up and are voters.
 
-A rolling restart stops the next node when this one is ready. A replica that is still loading or lagging cannot
-acknowledge new entries, so stopping another node would leave its group without a majority. A new member gets its
-replicas only once it votes in the home group (group 1). So it also waits for the groups to which the planner has yet to
-add it.
+The node reports itself as ready only then, because a rolling restart stops the next node as soon as this one is ready.
+A replica that is still loading or lagging cannot acknowledge new entries, so stopping another node would leave its
+group without a majority.
 
-Invariant: once startup is complete, it stays complete. Otherwise one group that lags or moves would take the node, with
-all its other groups, out of a load balancer.
+A new member is assigned replicas only after it has become a voter of the home group (group 1). So its startup also
+waits for the groups to which the planner is still going to add it.
+
+Invariant: once startup is complete, it stays complete. Otherwise one group that lags or moves would make a load
+balancer drop the whole node, with all its other groups.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ POLL_S: Final = 0.05
 """How often the replicas are checked until startup is complete: half of the heartbeat interval."""
 
 UNLED_S: Final = 2.5
-"""Startup stops waiting to become a voter of a group that has been without a leader for this long.
+"""A starting node stops waiting to become a voter of a group once that group has had no leader for this long.
 
 The placement table says whether a group has a leader. The time is enough for two elections.
 """
@@ -42,10 +44,10 @@ class Startup:
         self._stored = stored
         self._is_over = False
         self._in_contact_since = inf
-        """The time since which this node has been in contact with the leader of group 1, or infinity.
+        """The time since which this node has been in contact with the leader of group 1, or infinity if it is not.
 
-        Earlier time does not count towards giving up on a group without a leader, because this node itself may have
-        been cut off.
+        Startup gives up on a group that has had no leader for ``UNLED_S``. Only the time in contact counts towards that
+        limit, because before then this node itself may have been cut off.
         """
         self._led_at: dict[GroupId, float] = {}
         """For each group in which this node waits to become a voter, when the placement table last named a leader."""
@@ -99,7 +101,7 @@ class Startup:
     def _has_former_identity(self, nodes: Iterable[NodeId]) -> bool:
         """Whether ``nodes`` includes an earlier identity of this node, that is, another id with the same name.
 
-        As a voter, such an identity counts like a node that is down.
+        No process uses that id any more, so a group that has it as a voter effectively has one voter down.
         """
         me = self._routing.me
         return any(node != me and name_in(node) == name_in(me) for node in nodes)

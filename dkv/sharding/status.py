@@ -56,7 +56,10 @@ def shards(routing: Routing) -> dict[str, Any]:
 
 
 def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport]) -> dict[str, Any]:
-    """Add what the nodes report to a ``shards`` document. Request rates exist only once the cluster is sharded."""
+    """Add the load and the other measurements in the nodes' ``reports`` to a reply of ``GET /v1/shards``.
+
+    Request rates are available only once the cluster is sharded.
+    """
     led = newest(reports.values())
     load = load_of(reports.values())
     for shown in document["groups"]:

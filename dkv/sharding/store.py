@@ -1,8 +1,9 @@
-"""The store that serves the HTTP routes once the cluster is sharded, using the groups' own stores.
+"""The store that serves the HTTP routes once the cluster is sharded, using the Raft groups' own stores.
 
-A request for one group goes straight to that group's store if this node can serve it, without a task. This is the
-*short* path. Any other request takes the *long* path in a task: it is relayed, waits for its keys, follows a slot (a
-hash class of keys) that has moved, or spans several groups. A request's outcome goes to its *ticket*, a callback.
+A request takes one of two paths. On the *short* path, it goes straight to one group's store on this node, without an
+asyncio task. The *long* path runs in a task. It handles a request that must be relayed to another node, wait for locked
+keys, follow keys that have moved to another group, or access several groups. On both paths the outcome goes to the
+request's *ticket*, a callback.
 """
 
 from __future__ import annotations
@@ -40,8 +41,10 @@ from dkv.store.group import GroupStore
 from dkv.store.locks import LockWaiters
 
 SPLIT_SPARE_SHARE: Final = 0.2
-"""A batch that is split among groups (``begin_split_write``) gives each group a deadline that is earlier by this
-fraction of the time left. If one group stalls, the client then still gets the results of the others.
+"""The fraction of a request's remaining time that is held in reserve when a batch is split among Raft groups.
+
+``begin_split_write`` gives each group a deadline that is earlier by this much. If one group stalls, the client then
+still gets the results of the others.
 """
 
 _SEVERAL: Final[GroupId] = 0
@@ -55,9 +58,10 @@ def _may_retry(error: DkvError) -> bool:
 
 
 class _ShortWrite:
-    """The callback of a write that was passed straight to the local replica (the *short* path).
+    """The callback of a write that was passed straight to this node's replica (the *short* path).
 
-    After a failure that routing may overcome, it retries the write in a task (the *long* path).
+    If the write fails because the key or the leader is elsewhere, it is routed again and retried in a task (the *long*
+    path).
     """
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
@@ -79,9 +83,10 @@ class _ShortWrite:
 
 
 class _ShortRead:
-    """The callback of a read that was passed straight to the local replica (the *short* path).
+    """The callback of a read that was passed straight to this node's replica (the *short* path).
 
-    After a failure that routing may overcome, it retries the read in a task (the *long* path).
+    If the read fails because the key or the leader is elsewhere, it is routed again and retried in a task (the *long*
+    path).
     """
 
     __slots__ = ("_deadline", "_freshness", "_keys", "_local", "_store", "_ticket")
@@ -209,10 +214,10 @@ class ShardedStore:
         return None
 
     def _check(self, commands: Sequence[Command]) -> None:
-        """Make the checks of a write that need the state of the home group (group 1).
+        """Raise an error if a write is not allowed according to the state of the home group (group 1).
 
-        This node must have missed no revocation of an access token, all members must be able to apply the commands, and
-        no value may exceed the cluster's limit.
+        This node must not have missed the revocation of an access token, all members must be able to apply the
+        commands, and no value may exceed the cluster's limit.
         """
         self._revocation.check()
         home = self._home.replica.machine
@@ -383,7 +388,7 @@ class ShardedStore:
         return group
 
     def _count_if_owned(self, local: LocalGroup, slots: list[int]) -> bool:
-        """Return whether the local replica already owns the first slot and, if so, count the request as this node's
+        """Return whether the replica ``local`` owns ``slots[0]``. If it does, add a request's ``slots`` to this node's
         load.
         """
         if not local.ownership.owned[slots[0]]:
@@ -393,11 +398,11 @@ class ShardedStore:
         return True
 
     def _redirect(self, group: GroupId, slots: list[int]) -> None:
-        """Raise ``NotLeader`` to send the client to the group's leader, unless this node should relay the request.
+        """Raise ``NotLeader`` to redirect the client to the group's leader, unless this node should relay the request.
 
-        The leader of the home group (group 1) always relays, since clients that know nothing of sharding treat it as
-        the leader of all keys. Any node relays while the slot moves, since nodes with different placement tables could
-        send a client back and forth.
+        A node relays in two cases. The leader of the home group (group 1) always relays, because clients that know
+        nothing of sharding expect it to serve all keys. And every node relays while the key's slot is moving between
+        groups, because nodes with different placement tables could redirect a client back and forth.
         """
         routing = self._routing
         move = self._routing.table.move
@@ -416,8 +421,8 @@ class ShardedStore:
 def _led_by(group: GroupId, leader: LeaderHint) -> NotLeader:
     """Return the ``NotLeader`` error that redirects a client to the leader of ``group``.
 
-    This is a separate function to avoid a reference cycle. An error stored in a variable of the frame that raises it
-    would keep the request's body alive.
+    This is a separate function so that the caller can raise the error without storing it in a local variable. That
+    would create a reference cycle through the traceback, which would keep the request's body in memory.
     """
     text = f"This node is not the leader of group {group}; {leader.id} at {leader.rest} is. Nothing was changed."
     redirect = NotLeader(text, leader=leader)

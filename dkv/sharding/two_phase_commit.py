@@ -1,11 +1,12 @@
-"""The coordinator of two-phase commit, which runs a request over several groups: prepare in all, then finish in all.
+"""The coordinator of two-phase commit, which applies a request to several Raft groups atomically.
 
-The node that got the request coordinates it. The first attempt asks all groups at once and waits in none. If keys are
-locked, the next attempt is *patient*: it asks the groups in order and waits in each, which cannot deadlock. The first
-attempt is patient too if its keys were recently found locked.
+The node that received the request coordinates it: it prepares the transaction in all groups, and then finishes it in
+all. The first attempt sends the prepares concurrently, and does not wait for locked keys. If it finds keys locked, the
+next attempt is *patient*: it prepares one group after another and waits for locks in each. The fixed order prevents
+deadlocks. The first attempt is patient too if its keys were recently found locked.
 
 The coordinator has no durable state. If it dies, the leader of any of the groups collects the votes and finishes the
-transaction (``settle``). ``dkv.kv.sharded.votes`` derives the verdict.
+transaction (``settle``). ``dkv.kv.sharded.votes`` decides from the votes whether to commit.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ from dkv.sharding.writes import Writes
 from dkv.store.contract import elsewhere
 
 FORGET_MAX: Final = 1024
-"""The maximum number of finished transactions that are queued for one group to forget.
+"""The maximum length of the coordinator's queue of finished transactions whose records one group may drop.
 
-They are sent in the ``forget`` field of the next ``Prepare``. Older ones drop out of the queue, and the group's leader
-forgets those by itself.
+The queue is sent to the group in the ``forget`` field of the next ``Prepare``. If it overflows, the oldest transactions
+are left out, and the group's leader later drops their records on its own.
 """
 INQUIRY_S: Final = 0.5
 """The timeout for asking a coordinator whether it is still working on a transaction. Keys stay locked meanwhile."""
@@ -40,7 +41,7 @@ _AGAINST: Final = Vote(VoteKind.BLOCKED)
 
 
 class Ended(NamedTuple):
-    """The outcome of a transaction that was committed, or whose idempotency id already had a stored answer."""
+    """The outcome of a transaction that was committed, now or by an earlier request with the same idempotency id."""
 
     verdict: Verdict
     placed: Placed
@@ -68,9 +69,9 @@ class StillAtWork(Request, frozen=True):
 class Coordinator:
     """Coordinates this node's transactions, and finishes those that other nodes have abandoned.
 
-    ``first_number`` should be above the numbers that this node's earlier processes used. If it is not, a group refuses
-    the transaction and reports its *floor* (the greatest number of this node that it has forgotten), and numbering
-    continues above that.
+    Transactions are numbered from ``first_number``, which should exceed all numbers that this node used before its
+    restart. A number that is too low only costs a retry. The group refuses it and reports its *floor*, the highest of
+    this node's numbers whose record it has dropped. Numbering then continues above the floor.
     """
 
     def __init__(self, routing: Routing, writes: Writes, tasks: Tasks, first_number: int) -> None:
@@ -156,9 +157,11 @@ class Coordinator:
         return request.txn in self._at_work
 
     async def settle(self, txn: TxnId, groups: list[GroupId], deadline: float) -> None:
-        """Finish any node's transaction in all of its groups, by collecting their votes.
+        """Finish a transaction in all of its groups, by collecting their votes. Any node may have begun the
+        transaction.
 
-        One vote against is enough to free the keys in the groups that answer.
+        If one group has voted to abort, the keys are unlocked in all groups that answer, even if others are
+        unreachable.
         """
         resolve = Resolve(txn, groups)
         ends = await outcomes(
@@ -214,11 +217,13 @@ class Coordinator:
     async def _finish(
         self, txn: TxnId, votes: Mapping[GroupId, Vote], verdict: Verdict, deadline: float
     ) -> Placed | None:
-        """Send ``Finish`` to the groups that voted for the transaction, and return their results.
+        """Send ``Finish`` to the groups that voted to commit the transaction, and return their results.
 
-        The group that stores the answer for the idempotency id (the *anchor*) comes last, because it needs the others'
-        results. Returns None if a group has forgotten its results, which happens only after all groups have finished,
-        including the anchor.
+        One group, the *anchor*, stores the whole answer under the request's idempotency id. It is finished last,
+        because it needs the other groups' results.
+
+        Returns None if a group has already dropped its results. That happens only after all groups, including the
+        anchor, have finished the transaction.
         """
         ready = [group for group, vote in votes.items() if vote.kind is VoteKind.READY]
         last = [group for group in ready if votes[group].is_anchor and verdict.branch is not Branch.NONE]
@@ -233,10 +238,10 @@ class Coordinator:
         return placed
 
     def _settle_soon(self, txn: TxnId, groups: list[GroupId]) -> None:
-        """Settle a transaction in the background, without waiting for the groups' leaders to notice it.
+        """Finish a transaction in the background, instead of waiting for the groups' leaders to find it abandoned.
 
-        Otherwise its locked keys would make the waiting requests time out too, and those would leave more locked keys
-        behind.
+        Otherwise its keys would stay locked until the requests that wait for them time out too. Those requests would
+        leave even more keys locked.
         """
         self._tasks.spawn(self.settle(txn, groups, self._routing.clock.now() + 3 * ATTEMPT_S))
 
@@ -256,10 +261,10 @@ class Coordinator:
             self._finished[group].append(ballot.txn)
 
     def _to_forget(self, group: GroupId) -> list[TxnId]:
-        """Remove and return the finished transactions that the group may forget now.
+        """Dequeue and return the finished transactions whose records the group may drop now.
 
-        Transactions newer than one that is still preparing are held back. A group refuses transaction numbers up to the
-        greatest one that it has forgotten, so forgetting them would make it refuse the older transaction.
+        A transaction stays in the queue while an older one is still preparing. Once a group has dropped a record, it
+        refuses all transaction numbers up to that one, and so it would refuse the older transaction.
         """
         finished = self._finished[group]
         oldest = next(iter(self._preparing))
@@ -281,19 +286,21 @@ def _unknown() -> LeadershipLost:
 
 
 REMEMBERED_S: Final = 1.0
-"""All contended keys are forgotten this long after the first was noted. The next request then finds out whether the
-contention is over.
+"""How long the set of recently locked keys is kept. It is cleared this long after its first key was added.
+
+The next request for such a key then shows whether the contention is over.
 """
 NAMES_MAX: Final = 4096
-"""The approximate limit on the contended keys and prefixes that are remembered. Four maximal batches fit."""
+"""The approximate maximum size of the set of recently locked keys and prefixes. It holds four full-size batches."""
 
 
 class Contention:
-    """The keys that this node has recently found locked. ``now`` is monotonic time in seconds.
+    """The keys that this node's transactions have recently found locked. ``now`` is monotonic time in seconds.
 
-    An attempt that asks all groups at once and finds a key locked has cost each group two log entries, and has blocked
-    other requests from the keys that it did lock. So the next request for such a key asks the groups in order and waits
-    in each, even in its first attempt. This only affects speed, never correctness.
+    A transaction normally prepares in all its groups at once, and aborts if a key is locked. That failure costs each
+    group two log entries, and meanwhile blocks other requests from the transaction's other keys. So a transaction on a
+    key in this set skips that attempt. It prepares one group after another, and waits for the locks. This only affects
+    speed, never correctness.
     """
 
     def __init__(self) -> None:
@@ -301,7 +308,7 @@ class Contention:
         self._since = 0.0
 
     def note(self, key_sets: Iterable[KeySet], now: float) -> None:
-        """Remember these key sets, in each of which some key was locked."""
+        """Remember all keys of these sets as contended, because at least one key in each set was found locked."""
         self._forget(now)
         if not self._names:
             self._since = now

@@ -76,10 +76,12 @@ class Writes:
         return results
 
     async def step(self, group: GroupId, step: Step, answer: Any, deadline: float) -> Any:
-        """Apply a step of a transaction or a move in one group. Return its answer, decoded as the type ``answer``.
+        """Apply a step of a transaction or of a move of slots in one group. Return its answer, decoded as type
+        ``answer``.
 
-        A ``Prepare`` is not retried when its outcome is unknown. If the group had forgotten the first ``Prepare`` by
-        then, a committed transaction would look like a refused one.
+        A step with an unknown outcome is retried, unless it is a ``Prepare``. The transaction might have been committed
+        and its record dropped in the meantime. The group would then refuse the second ``Prepare``, and the transaction
+        would wrongly appear to have failed.
         """
         return await self._routing.ask(TakeStep(group, step), answer, deadline, repeats=not isinstance(step, Prepare))
 

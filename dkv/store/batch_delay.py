@@ -1,20 +1,20 @@
-"""The batch delay: how long a leader holds new writes back while an entry is in flight.
+"""The batch delay: how long a leader holds new writes back while a log entry is in flight.
 
-``GroupStore`` checks it before it proposes. The held writes share the next entry, so a busy node makes few entries and
-fsyncs, and an idle one waits for nothing (as in Nagle's algorithm).
+``GroupStore`` checks the delay before it proposes an entry. The held writes share the next entry, so a busy node makes
+few entries and fsyncs. An idle node does not wait at all (as in Nagle's algorithm).
 
-An entry takes a flush and a round trip. A link carries many entries at once, but a disk flushes only one. So while the
-flush is the longer part, a second entry would only queue at every disk, and writes wait for the first to end. While the
-round trip is the longer part, entries follow each other as fast as the disk takes them.
+Committing an entry takes a disk flush and a network round trip. A link carries many entries at once, but a disk does
+only one flush at a time. If the flush takes longer than the round trip, a second entry would only queue at every disk,
+so writes are held until the first entry is done. If the round trip takes longer, entries are proposed as fast as the
+disk can flush them. For example:
 
-    flush   round trip   writes are held
-    8 ms     1 ms        until the entry ends, for 28 ms at most
-    4 ms    10 ms        for 4 ms
-    0 ms    40 ms        for 2 ms
+- Flush 8 ms, round trip 1 ms: writes are held until the entry is done, for 28 ms at most.
+- Flush 4 ms, round trip 10 ms: writes are held for 4 ms.
+- Flush 0 ms, round trip 40 ms: writes are held for 2 ms.
 
-In the first case, unless the disk is very quick, holding writes back pays only if the clients of the entry in flight
-write again. So the leader waits for those too (``gathering``). If they do not come, it holds nothing back, and the
-writes that arrive during one flush share the next.
+In the first case, unless the disk is very fast, holding writes back helps only if the clients of the entry in flight
+write again at once. So the leader also waits for their next writes (see ``gathering``). If those writes do not arrive,
+the leader stops holding writes back, and the writes that arrive during one flush share the next flush.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from dkv.store.gathering import Gathering
 QUEUE_S = 0.01
 """The approximate maximum time that a log entry waits for a CPU when all cores are saturated.
 
-If the round trip to a majority is short, new writes are held back for this time plus the duration of two entries. Two
-are allowed for because each disk may have to finish another flush first.
+On a fast network, the leader holds new writes back while an entry is in flight, for at most this time plus twice an
+entry's duration. The duration is doubled because each disk may have to finish another flush first.
 """
 FEW_VOTERS: Final = 9
 VOTER_DELAY_S: Final = 0.01
@@ -40,9 +40,9 @@ For each entry, the leader exchanges messages with every voter. So in a large gr
 delays the first.
 """
 GATHERED_BYTES_MAX: Final = 192 * 1024
-"""The leader waits for more writes to join an entry only while at most this many bytes are in progress.
+"""The leader delays an entry to let more writes join it only while the pending writes total at most this size.
 
-Above this size, an entry's duration depends on its bytes, so one large entry is no faster than two of half the size.
+Above this size, an entry's duration grows with its size, so one large entry is no faster than two of half the size.
 """
 
 
@@ -99,10 +99,11 @@ class BatchDelay:
         return 2 * entry_s + QUEUE_S
 
     def applied(self, duration_s: float, now: float, writes: int) -> None:
-        """Record that an entry took ``duration_s`` from proposal to application. The caller also calls ``ended``.
+        """Record that an entry took ``duration_s`` from being proposed to being applied. The caller also calls
+        ``ended``.
 
-        The leader may now wait until ``writes`` writes, the number in progress, are ready for the next entry. It waits
-        at most for the duration of one entry, because waiting cannot save more time than that.
+        ``writes`` is the number of writes in progress. The leader may now delay the next entry until that many writes
+        are ready for it. The delay is at most the duration of one entry, because it cannot save more time than that.
         """
         self._quickest.record(duration_s, now)
         if self._is_disk_bound:

@@ -26,7 +26,8 @@ from dkv.store.locks import LockWaiters
 class View(msgspec.Struct, frozen=True, gc=False):
     """This node's current view of the cluster, for the headers of each reply. ``node`` is the node's name.
 
-    It is a Struct because one may be made for each reply: that takes 0.2 µs, and a frozen dataclass 1.5 µs.
+    This is a msgspec Struct for speed, because an instance may be created for each reply. That takes 0.2 µs, against
+    1.5 µs for a frozen dataclass.
     """
 
     node: str
@@ -44,7 +45,10 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
     index: int
     level: Level
     invites: bool = False
-    """Whether the reader should send its next linearizable gets here too (``dkv.protocol.invitations``)."""
+    """Whether the reply asks the client to send its next linearizable gets to this node, a lightly loaded leader.
+
+    See ``dkv.protocol.invitations``.
+    """
 
 
 class InspectReply(msgspec.Struct, frozen=True, gc=False):
@@ -60,11 +64,11 @@ Inspector = Callable[[KeyValue], Any]
 
 
 class Scan(msgspec.Struct, frozen=True):
-    """A request for one page of a scan: up to ``limit`` keys with ``prefix``, after the key ``after`` ("": from the
-    start).
+    """A request for one page of a scan: up to ``limit`` keys with ``prefix``, after the key ``after``.
 
-    ``token`` continues from the page that returned it. With ``held``, all pages are read from one state. ``closes``
-    says that the reader wants no further page, so that this state can be released.
+    An empty ``after`` starts at the first key. ``token`` is the continuation token that the previous page returned. If
+    ``held`` is set, all pages are read from one snapshot of the state. ``closes`` means that the client wants no
+    further page, so the snapshot can be released.
     """
 
     prefix: str | None
@@ -81,7 +85,9 @@ class Scan(msgspec.Struct, frozen=True):
 
 
 class HeldElsewhere(Compacted):
-    """Another member keeps the state that this scan reads. The HTTP layer asks that member for the page."""
+    """The snapshot that this scan reads is kept by another member. The HTTP layer then gets the page from
+    that member.
+    """
 
     def __init__(self, message: str, holder: LeaderHint) -> None:
         super().__init__(message)
@@ -119,10 +125,10 @@ def elsewhere() -> SlotMoved:
 
 
 class Queue(Protocol):
-    """One group's store at this node, as used by the pipelined requests of an HTTP connection.
+    """The interface through which the pipelined requests of an HTTP connection use one Raft group's store on this node.
 
-    Writes and reads through the log take effect in the order of the calls, or not at all. A request that the group
-    refuses is not retried. Each outcome goes to a ``ticket``, the request's callback.
+    Writes, and reads that go through the log, take effect in the order of the calls or not at all. A request that the
+    group refuses is not retried. Each outcome goes to ``ticket``, the request's callback.
     """
 
     @property
@@ -138,7 +144,10 @@ class Queue(Protocol):
     def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter: ...
 
     def take_log_read(self, key: str, level: Level, ticket: Ticket, deadline: float) -> Waiter:
-        """Read a key through the log. The ticket gets a ``ReadReply`` with its value and revision at that point."""
+        """Read a key by way of a Raft log entry, so that the read is ordered with the writes.
+
+        The callback ``ticket`` gets a ``ReadReply`` with the key's value and revision as of that entry.
+        """
         ...
 
     def begin_read(
@@ -164,7 +173,9 @@ class Keys(Protocol):
         ...
 
     def system(self) -> Mapping[str, Row]:
-        """The system rows as this node has them. The same object is returned until one of them changes."""
+        """This node's copy of dkv's internal keys (*system rows*). The same object is returned until one of them
+        changes.
+        """
         ...
 
     def view(self) -> View:
@@ -176,10 +187,11 @@ class Keys(Protocol):
         ...
 
     def mark(self, floor: int = 0) -> int | None:
-        """Return the *mark* for a call that begins now, or None if this node has no state yet.
+        """Return the current *mark*, or None if this node has no state yet.
 
-        A mark is the timestamp that a client sends along with an idempotency id (``dkv.protocol.marks``). This mark and
-        all later ones are greater than ``floor``, a lower bound that may come from a group at another node.
+        A mark is a timestamp that a client receives in replies and sends along with an idempotency id. It lets the
+        cluster tell whether a retry is too old to be recognised as a duplicate (``dkv.protocol.marks``). This mark and
+        all later ones are greater than ``floor``, which may come from a Raft group on another node.
         """
         ...
 
@@ -250,15 +262,17 @@ class Keys(Protocol):
         ...
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> Queue | None:
-        """Return the local store that would append these commands to its log at once, for a pipelined request.
+        """Return the store on this node that can append a pipelined write to its Raft log at once, or None.
 
-        Return None if there is no such store, or if it belongs to another group than ``group``. A ``group`` of 0
-        matches any group.
+        The store must be that of the Raft group ``group``. A ``group`` of 0 matches any group.
         """
         ...
 
     def read_queue(self, keys: Sequence[str], group: GroupId) -> Queue | None:
-        """Like ``write_queue``, for a read that needs no leader."""
+        """Return the store on this node that can serve a pipelined read that needs no leader, or None.
+
+        ``group`` is as in ``write_queue``.
+        """
         ...
 
     def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:

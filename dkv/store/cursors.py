@@ -23,20 +23,20 @@ groups.
 """
 
 NO_CUT = 0
-"""The group number of a special ``Position``, which flags that a scan did not see all groups at one moment.
+"""A pseudo group number. A ``Position`` with it flags that a scan did not see all Raft groups at one moment.
 
-See ``dkv.watch.resume``. The ``index`` of that position is the single slot that the scan covered, or the number of
-slots if it covered all.
+That position's ``index`` says which slots (hash classes of keys) the scan covered. It is the slot's number if there was
+only one, or the total number of slots if the scan covered all. See ``dkv.watch.resume``.
 """
 
 Natural = Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A position in one group's history of changes.
+    """A position in one Raft group's history of changes.
 
-    It lies after the first ``place`` changes of the log entry with the revision ``index``. A ``place`` of 0 means after
-    all changes of that entry.
+    ``index`` is the revision of a log entry, and ``place`` is the number of that entry's changes that lie before the
+    position. As a special case, a ``place`` of 0 means that all of the entry's changes lie before it.
     """
 
     group: Natural
@@ -45,18 +45,18 @@ class Position(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_un
 
 
 class Held(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """Names a state that is kept for a scan: the node that keeps it, and its number there."""
+    """Identifies the snapshot that a scan reads: the node that keeps the snapshot, and its number on that node."""
 
     node: str
     number: Natural
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True, tag=1, forbid_unknown_fields=True):
-    """The decoded form of a token.
+    """The position of a scan or a watch, as decoded from a client's token.
 
-    ``after`` is the last key of the previous page, or None in a cursor for a watch. Its first ``prefix_chars``
-    characters are the scan's prefix. ``held`` is set if all pages are read from one state, and in a sharded cluster has
-    a ``Held`` for each group.
+    ``after`` is the last key of the previous page, or None for a watch. The first ``prefix_chars`` characters of
+    ``after`` are the scan's prefix. For a snapshot scan, ``held`` identifies the snapshot from which all pages are
+    read. In a sharded cluster it has one ``Held`` for each Raft group.
     """
 
     cluster: Natural

@@ -1,15 +1,17 @@
-"""Decides whether a replica's state is fresh enough for a read with ``freshness``.
+"""Decides whether a replica's state is fresh enough for a read with ``freshness``, a limit on the state's age.
 
 A state is *current as of* a time if it has every write that was acknowledged before that time. A read that arrives at
-time T is answered only from a state that is current as of T - ``freshness``. A replica can know that in two ways:
+time T is answered only from a state that is current as of T - ``freshness``. A replica has two ways to know that its
+state is current as of some time:
 
-- *Confirmed*: it asked the leader for a read index at that time, and has applied the index. This holds whatever the
-  network does.
-- *Estimated*: ``Freshness.current_at``, which assumes that messages were not delayed. A follower relies on the estimate
-  only while it has no contact with a leader that could confirm, and only if its messages are not known to be late.
+- *Confirmed*: it asked the leader for a read index at that time, and has applied that index. This is correct whatever
+  the network does.
+- *Estimated*: ``Freshness.current_at`` assumes that the leader's messages were not delayed. A follower uses this
+  estimate only while it has no leader to ask, and only if messages are not known to be delayed.
 
-Messages count as late if a request is unanswered after ``Freshness.confirmation_s_max``, but other messages from the
-leader still arrive. A leader without a majority does not answer either, but it has stopped sending by then.
+Messages are known to be delayed if a request for a read index is unanswered after ``Freshness.confirmation_s_max``,
+while other messages from the leader still arrive. A leader that has lost its majority does not answer either. That case
+is not mistaken for a delay, because such a leader has stopped sending altogether by then.
 """
 
 from __future__ import annotations
@@ -29,21 +31,22 @@ if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
 BACKGROUND_S: Final = 60.0
-"""The timeout of a background request for a read index, which confirms that the local state is current.
+"""The timeout of a background request for a read index, which confirms that the local state is up to date.
 
-A late confirmation still serves the reads whose ``freshness`` allows its age.
+The timeout is long because even a late confirmation is useful to reads that allow an old state (a large ``freshness``).
 """
 
 SILENT_FRACTION: Final = 0.8
-"""A leader counts as silent if no message from it has arrived for this fraction of a read's waiting time.
+"""A leader counts as silent if it has sent nothing for this fraction of the time that a read has waited for it.
 
-The fraction is below 1 because a last message may still arrive after the read began to wait.
+The fraction is below 1 because the leader's last message may arrive shortly after the read began to wait.
 """
 
 REFRESH_FRACTION: Final = 0.25
-"""When to request the next read index in the background, as a fraction of a read's ``freshness``.
+"""How early a follower renews the leader's confirmation that its state is up to date.
 
-The time counts from the last confirmation that the local state is current.
+A read's ``freshness`` is the maximum age of the state that it accepts. If the last confirmation is older than this
+fraction of ``freshness``, a new one (a read index) is requested in the background.
 """
 
 
@@ -62,7 +65,7 @@ class FreshReads:
         self._confirmed_at = -NEVER
         self._is_refreshing = False
         self._asking_since = NEVER
-        """The time of the first request for a read index since the last one that was answered in time, or ``NEVER``."""
+        """The time since which requests for a read index have gone without a timely answer, or ``NEVER``."""
 
     def admit(self, read: Read, freshness_s: float) -> bool:
         """Return True if the local state is fresh enough to answer ``read`` now. Raises ``Timeout``.
@@ -115,9 +118,10 @@ class FreshReads:
             self._asking_since = min(self._asking_since, now)
 
     def _end_refresh(self, asked_at: float, error: DkvError | None) -> None:
-        """Handle the outcome of a background request for a read index, and ask again unless it was answered in time.
+        """Handle the outcome of a background request for a read index. Ask again if it failed or was answered late.
 
-        Without the retry, messages would still count as late during the next outage, long after the delay has ended.
+        Only a timely answer clears the assumption that the leader's messages are delayed. Without the retry, that
+        assumption would outlast the delay, and reads would be refused needlessly during the next outage.
         """
         self._is_refreshing = False
         if error is None:

@@ -1,12 +1,14 @@
 """Lets a leader wait briefly for the clients that it has just answered, so that all writers share the next entry.
 
-Clients that write in a loop otherwise fall into two groups, and each waits out the other's commit:
+Without the wait, clients that write in a loop split into two sets, and each set waits for the other's commit. With the
+clients a to d, and one log entry in each pair of brackets:
 
-    without   [ a b ][ c d ][ a b ]      each write takes two commits
-    with      [ a b c d ] [ a b c d ]    each write takes one
+- Without the wait: [ a b ][ c d ][ a b ]. Each write takes two commits.
+- With the wait: [ a b c d ] [ a b c d ]. Each write takes one commit.
 
-The leader does not know its clients. It *gathers* until as many writes wait as were in progress when the entry ended.
-If they do not come in time, it backs off exponentially. This module does no I/O, and only speed depends on it.
+The leader does not know its clients, so it counts writes. When an entry is done, it notes how many writes were in
+progress, and waits (*gathers*) until that many are queued again. If they do not arrive in time, it skips the wait for
+an exponentially growing number of entries. This module does no I/O, and only speed depends on it.
 """
 
 from __future__ import annotations
@@ -16,22 +18,24 @@ from typing import Final
 from dkv.runtime.clock import NEVER
 
 SKIPPED_ENTRIES_MAX: Final = 128
-"""After repeated timeouts, the leader waits for more writes before only one in this many entries.
+"""The limit of the backoff: the maximum number of consecutive log entries that are proposed without waiting.
 
-These waits add under 1 % to the mean latency.
+The leader backs off when its waits for more writes keep timing out. At this limit, the remaining waits add under 1 % to
+the mean latency.
 """
 
 BACKOFF_DECAY: Final = 0.75
-"""The factor by which the backoff shrinks when the awaited writes arrive in time. A timeout doubles it.
+"""The factor by which the backoff shrinks when a wait for more writes succeeds. A timeout doubles the backoff.
 
-So the backoff grows if more than 30 % of the waits time out, as they do if writes arrive independently of the replies.
+The backoff is the number of log entries that the leader proposes without waiting. It grows overall if more than 30 % of
+the waits time out. That happens when clients do not write in response to their replies, so that waiting is useless.
 """
 
 
 class Gathering:
-    """Decides whether the leader delays the next log entry so that more writes can join it, and how many.
+    """Decides whether the leader delays the next log entry so that more writes can join it, and for how many writes.
 
-    ``until`` is the end of that wait.
+    ``until`` is the time at which the current wait ends.
     """
 
     __slots__ = ("_backoff_entries", "_expected_writes", "_skipped_entries", "until")
@@ -47,9 +51,10 @@ class Gathering:
         return self._skipped_entries > 0
 
     def begin(self, expected_writes: int, until: float) -> None:
-        """Begin to wait for ``expected_writes`` writes, because an entry has ended while that many were in progress.
+        """Start delaying the next log entry until ``expected_writes`` writes are queued, or until the time ``until``.
 
-        The number includes the writes of that entry. The wait ends at ``until`` at the latest.
+        Call this when an entry is done. ``expected_writes`` is the number of writes that were in progress at that
+        moment, including those in the entry.
         """
         if expected_writes > 1 and not self.is_backing_off:
             self._expected_writes = max(self._expected_writes, expected_writes)
@@ -59,7 +64,11 @@ class Gathering:
         return waiting_writes < self._expected_writes and now < self.until
 
     def proposed(self, writes: int) -> None:
-        """End the wait, because an entry is proposed while ``writes`` are in progress."""
+        """Record that an entry is proposed, which ends the wait for more writes.
+
+        ``writes`` is the number of writes in progress. If it is lower than expected, the wait has failed and the
+        backoff grows.
+        """
         if not self._expected_writes:
             self._skipped_entries = max(0, self._skipped_entries - 1)
         elif writes >= self._expected_writes:

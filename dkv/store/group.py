@@ -1,11 +1,12 @@
 """Serves the reads and writes of one Raft group.
 
-The HTTP routes call ``GroupStore``, directly or through the ``ShardedStore``. It collects writes and reads and hands
-them to the replica once per *turn* (a pass of the node's Raft work, see ``dkv.raft.host``), so a turn's writes share
-one log entry and its reads one quorum round. A request's outcome goes to its *ticket*, a callback.
+The HTTP routes call ``GroupStore``, directly or through the ``ShardedStore``. It collects writes and reads, and hands
+them to the replica once per *turn* (an iteration of the Raft loop, see ``dkv.raft.host``). So the writes of one turn
+share a log entry, and its reads share one round of messages to a quorum. A request's outcome goes to its *ticket*, a
+callback.
 
-Invariants: a request that is refused here was never appended. A request that was handed over ends with the log's
-result, or as ``unknown``.
+Invariants: a request that is refused here was never appended to the log. A request that was handed to the replica ends
+either with the result of its log entry, or with the outcome ``unknown``.
 """
 
 from __future__ import annotations
@@ -63,13 +64,16 @@ _NONE: Final = Level.NONE
 _LINEARIZABLE: Final = Level.LINEARIZABLE
 
 REQUESTS_MAX = 4096
-"""How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
+"""The maximum number of writes in flight, and separately of reads.
+
+It is half a second's work. A longer queue would only add latency.
+"""
 
 TURN_COMMANDS_MAX = 2048
-"""The maximum number of commands proposed in one turn (a pass of the node's Raft work).
+"""The maximum number of commands that are proposed in one iteration of the Raft loop.
 
-Further commands wait for the next turn. A single larger request is still proposed. The limit exists because a later
-turn applies all these commands at once, and answers no request meanwhile.
+Further commands wait for the next iteration. A single request with more commands is still proposed. The limit exists
+because commands that are proposed together are also applied together, and the node answers no request meanwhile.
 """
 
 WRITE_BYTES_MAX = 64 * 1024 * 1024
@@ -78,21 +82,23 @@ log.
 """
 
 SMALL_WRITE_BYTES_MAX: Final = 32 * 1024
-"""Writes count as large if their mean size exceeds this.
+"""If the writes in flight are larger than this on average, the leader expects them to delay its pings.
 
-Sending two copies of this size takes 50 ms at 10 Mbit/s, no matter which node leads.
+Slow pings are then blamed on the load, and not on the leader. Sending two copies of this size takes 50 ms at 10 Mbit/s,
+no matter which node leads.
 
-Smaller writes can saturate a link too. That causes one needless transfer of leadership, after which the next leader
-stays (``slowness.FOLLOWED_S``).
+Smaller writes can saturate a link too. The leader then looks slow, which causes one needless transfer of leadership.
+There is no second transfer (see ``slowness.FOLLOWED_S``).
 """
 
 RETRY_AFTER_S: Final = 1.0
 """The retry delay that is suggested when a queue is full. Draining it takes about this long."""
 
 LEADER_WAIT_S: Final = 0.3
-"""How long a write waits for a leader if none is known. When a leader's process dies, its successor leads within some
-50 ms. Waiting is worth it: a client that is redirected to the successor goes there at once, while one that is told to
-retry has to pause.
+"""How long a write waits for a leader if none is known.
+
+When a leader's process dies, a new leader is elected within about 50 ms. Waiting for it is faster than refusing the
+write, because a client follows a redirect at once, but pauses before it retries after an error.
 """
 
 
@@ -145,7 +151,7 @@ class GroupStore:
         self._seen_turn = -1
         self.quota = Quota()
         self._invites_reads = False
-        """Whether replies ask clients to send their next linearizable reads here too.
+        """Whether replies ask clients to send their next linearizable reads to this node.
 
         It is true if this node was the leader and had little load when the last linearizable reads began.
         """
@@ -158,8 +164,9 @@ class GroupStore:
         self._writing_commands = 0
         self._batch_delay = BatchDelay()
         self._is_urgent = False
-        """Whether a waiting write is exempt from pacing (``dkv.raft.pacing``), because other requests may be waiting
-        for its keys or locks.
+        """Whether a queued write must bypass the pacing of proposals (``dkv.raft.pacing``).
+
+        That is the case if other requests may be waiting for the write's keys or locks.
         """
 
     # ---- status
@@ -213,9 +220,10 @@ class GroupStore:
         return NotLeader(text, leader=leader)
 
     def explained(self, error: DkvError) -> DkvError:
-        """Return a copy of a replica's error, for one of the requests that it fails.
+        """Return a copy of the replica's ``error``, so that each request that fails with it has its own exception
+        object.
 
-        If the error says that this node is not the leader, the copy has the current leader's address.
+        If the error says that this node is not the leader, the copy includes the current leader's address.
         """
         if isinstance(error, NotLeader | NoLeader) and error.outcome is Outcome.NOT_APPLIED:
             return self.not_leader()
@@ -236,7 +244,10 @@ class GroupStore:
         return await self.scans.scan(scan, deadline=deadline)
 
     def follow(self) -> None:
-        """Update scans and lock waiters after each turn. Only the store of the home group (group 1) needs this."""
+        """Update the scans and the requests that wait for locks. Called after each iteration of the Raft loop.
+
+        Only the store of the home group (group 1) needs this.
+        """
         self.scans.follow()
         self._locks.follow()
 
@@ -249,10 +260,11 @@ class GroupStore:
         return self.mark_above(max(floor, ids.highest_floor), ids.newest_mark)
 
     def mark_above(self, floor: int, newest: int) -> int:
-        """Return the *mark* for a new call: the timestamp sent along with an idempotency id (see ``Keys.mark``).
+        """Return the current *mark*, the timestamp that clients send along with idempotency ids (see ``Keys.mark``).
 
-        Only the store of the home group (group 1) gives out marks. ``floor`` is the greatest mark that any group known
-        to this node has forgotten, and ``newest`` is the greatest that any such group has recorded.
+        Only the store of the home group (group 1) issues marks. The arguments cover all Raft groups that this node
+        knows. ``floor`` is the greatest mark of any idempotency id that a group has already discarded. ``newest`` is
+        the greatest mark that a group has recorded.
         """
         if self._replica.machine.feature_level < features.MARKED_CALLS:
             return marks.EARLIEST
@@ -303,8 +315,9 @@ class GroupStore:
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
         """Return this store if it would append the commands to its log at once, and otherwise None.
 
-        See ``Keys.write_queue``. The result is also None when memory, disk or the queue is nearly full, because a
-        pipelined get that goes through the log must not be refused or delayed for lack of space.
+        See ``Keys.write_queue``. The result is also None when memory, disk or the write queue is nearly full. Pipelined
+        gets use this method too, when they go through the log, and a get must not be refused or delayed for lack of
+        space.
         """
         if (group and group != self._group) or not self._replica.is_leader or self._is_near_quota:
             return None
@@ -343,7 +356,9 @@ class GroupStore:
         return waiter
 
     def take_write(self, commands: Sequence[Command], ticket: Ticket, deadline: float) -> Waiter:
-        """Queue a write for the next turn. Raises if this node does not lead, or refuses the write."""
+        """Queue a write for the next iteration of the Raft loop. Raises if this node is not the leader or refuses the
+        write.
+        """
         if not self._replica.is_leader:
             raise self.not_leader()
         size_bytes = validate_request(commands)
@@ -389,10 +404,11 @@ class GroupStore:
     def _within_quota(
         self, commands: Sequence[Command], ticket: Ticket, deadline: float
     ) -> tuple[Sequence[Command], Ticket]:
-        """Return the commands to propose for a write when memory is short, and their callback. Raises if it is refused.
+        """Check a write against the memory quota when memory is short. Raises if the write is refused.
 
-        A write with an idempotency id may be a retry. It is replaced by an empty entry, and checked against the quota
-        again after that entry (``RecheckedWrite``).
+        Returns the commands to propose, and the callback for their result. If the store is full, a write with an
+        idempotency id is not refused at once, because an earlier attempt of it may still succeed. An empty log entry is
+        proposed in its place, and the write is checked again once that entry is applied (see ``RecheckedWrite``).
         """
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
@@ -464,8 +480,10 @@ class GroupStore:
             self._host.wake(self._group)
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
-        """Complete the ticket with a read index, once this node has applied it. That index covers every write that was
-        acknowledged before this call. The caller is a watch, for which the replica is then kept up to date.
+        """Get a read index for a watch, and pass it to the callback ``ticket`` once this node has applied that index.
+
+        The index covers every write that was acknowledged before this call. The leader is also asked to keep this
+        replica up to date from now on, because the watch needs new entries promptly.
         """
         self.note_local_reader()
         return self._await_index(ticket, deadline)
@@ -576,7 +594,9 @@ class GroupStore:
             waiter.fail(self.explained(error))
 
     def entry_ended(self, entry: EntryTicket) -> None:
-        """Note that an entry was applied or has failed, so that the writes held back meanwhile may be proposed."""
+        """Record that a log entry was applied or has failed. Writes that were held back behind it may now be
+        proposed.
+        """
         del self._entries[entry]
         self._batch_delay.ended()
         if self._writes:
@@ -584,7 +604,9 @@ class GroupStore:
             self._host.linger()  # Let the replies go out first, so that their clients' next writes can join.
 
     def committed(self, writes: list[Write], began: float) -> None:
-        """Account for one entry's applied writes. ``began`` is when the entry was proposed."""
+        """Update the statistics after a log entry with these ``writes`` was applied. ``began`` is when it was
+        proposed.
+        """
         self.committed_count += len(writes)
         now = self._clock.now()
         self._commit_duration.observe(now - began)
@@ -614,7 +636,10 @@ class GroupStore:
             self._writing_commands -= len(write.commands)
 
     def next_timer(self, replica: Replica[KeyValue]) -> float:
-        """The monotonic time at which a turn is due even if nothing arrives: for held writes, or expiring keys."""
+        """Return the monotonic time at which the Raft loop must next run for this store, even if no request arrives.
+
+        That is when delayed writes must be proposed, or when a key expires.
+        """
         due = self._timekeeper.due(replica)
         return min(due, self._held_until(self._clock.now())) if self._writes else due
 

@@ -14,8 +14,9 @@ from dkv.kv.locks import Lock
 from dkv.kv.state_machine import KeyValue
 
 PLACE_S: Final = 5.0
-"""A waiter's place in the queue is kept this much longer than its request waits, which leaves time for an election and
-for reaching the next leader.
+"""How much longer a client's place in a lock's queue is kept than its request waits.
+
+The extra time lets the client reach a new leader after an election without losing its place.
 """
 
 MAY_BE_YOURS: Final = "The lock, or a place in its queue, may be yours; retry with the same id."
@@ -46,15 +47,15 @@ class LockWaiters:
         return machine.locks.get(name, machine.clock_ms)
 
     def left_ms(self, lock: Lock) -> int:
-        """The time that the lock has left on the state's clock."""
+        """Return the milliseconds until the lock expires, by the replicated state's clock."""
         return lock.holder.until_ms - self._machine().clock_ms
 
     def wait_left_s(self, name: str, id: str) -> float:
-        """Return how long ``id`` may still wait for the lock, or 0 if it is not in the lock's queue.
+        """Return how long the request ``id`` may still wait for the lock, or 0 if it is not in the lock's queue.
 
-        The wait ends ``PLACE_S`` before the place in the queue expires, which leaves the client time to ask again. A
-        request that is retried with the same idempotency id does not extend the place, so it may wait only for the
-        remaining time.
+        A place in the queue has an expiry time. The wait ends ``PLACE_S`` before that time, so that the client can ask
+        again without losing its place. A retry with the same idempotency id does not postpone the expiry, so it may
+        wait only for the time that remains.
         """
         lock = self.get(name)
         clock_ms = self._machine().clock_ms

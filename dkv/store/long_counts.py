@@ -1,7 +1,7 @@
-"""Counts keys when that requires examining more than a page, because slots move or many keys have just expired.
+"""Counts keys in the cases that need more than one page: while slots move, or just after many keys have expired.
 
-All pages of a count are read through one read view. So the count reflects a single state, although writes continue
-between its pages.
+Such a *long count* examines the keys page by page, and writes continue between the pages. All pages are read from one
+snapshot (a read view), so the count reflects a single state.
 """
 
 from __future__ import annotations
@@ -14,16 +14,18 @@ from dkv.errors import Outcome, Timeout
 from dkv.kv.state_machine import KeyValue
 
 AT_ONCE_MAX: Final = 2
-"""The maximum number of long key counts that run at once.
+"""The maximum number of key counts over many pages that run at once.
 
-Further counts wait, since the read view of each may take ``read_views.HELD_BYTES_MAX`` of memory. With two, a short
-count can overtake a long one. The node's limit on requests in flight bounds the number of waiting counts.
+Further counts wait, since each count's snapshot may take ``read_views.HELD_BYTES_MAX`` of memory. The limit is 2 and
+not 1 so that a faster count can overtake a slow one. The number of waiting counts is bounded by the node's limit on
+requests in flight.
 """
 
 PAUSE_S: Final = 0.002
-"""The pause after each page of a long key count.
+"""The pause after each page of a key count that takes many pages.
 
-A write needs several passes of the event loop, and must not be delayed by a page in each of them.
+A write needs several iterations of the event loop. Without the pause, each of these iterations would also have to count
+a page.
 """
 
 T = TypeVar("T")
@@ -57,7 +59,9 @@ class LongCounts:
 
 
 async def _count_state(machine: KeyValue, prefix: str) -> int | None:
-    """Count in the current state. Returns None if that state could not be kept until the last page."""
+    """Count the keys with ``prefix`` in a snapshot of ``machine``. Returns None if the snapshot was dropped
+    meanwhile.
+    """
     total, after = machine.count_from(prefix, "")
     view = machine.open_view()
     try:

@@ -1,8 +1,8 @@
-"""The quota on the state's memory: whether it is reached, and which commands would need more.
+"""The quota on the state's memory: whether it is reached, and which commands would need more memory.
 
-Every node holds every key, so the smallest limit of all members counts. Each node works this out for its status. Only
-the leader refuses writes, and it does so before appending them: if the state machine refused them, different limits
-would lead to different states.
+Every node holds every key, so the quota is the smallest limit of any member. Every node computes it for its status
+page, but only the leader enforces it, by refusing writes before it appends them. The state machine must not enforce it,
+because nodes with different limits would then end up with different states.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ RESUME_SHARE: Final = 0.95
 """A full store accepts sets again once its use falls below this fraction of the limit, so that it does not flap."""
 
 OVERSHOOT_BYTES: Final = 4 * 1024 * 1024
-"""Writes in flight may exceed the limit by this much. Otherwise a store just below its limit would accept only one
-write at a time, even writes that only replace values.
+"""The number of bytes by which the writes in flight may exceed the memory limit.
+
+Without this allowance, a store just below its limit would accept only one write at a time, even if the writes only
+replace values.
 """
 
 
@@ -80,8 +82,10 @@ class Quota:
         self.follow(0, NO_LIMIT)
 
     def follow(self, used_bytes: int, limit: Limit) -> None:
-        """Update the memory use and the limit. If the limit was raised above the use, writes are accepted again at
-        once, without waiting for ``RESUME_SHARE``.
+        """Update the memory use and the limit, and decide whether the store is full.
+
+        A full store normally accepts writes again only below ``RESUME_SHARE`` of the limit. If the limit has just been
+        raised, it is enough that the use is below the limit.
         """
         share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
         self.used_bytes = used_bytes

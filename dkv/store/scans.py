@@ -1,11 +1,11 @@
-"""Scans of one group: pages linked by tokens, and the states that are kept for snapshot scans.
+"""Scans of one Raft group: pages linked by tokens, and the states that are kept for snapshot scans.
 
-A plain scan reads each page from the newest state. Each page shows one state, which is never older than the first
-page's.
+A plain scan reads each page from the newest state. So each page is consistent in itself, and is never older than the
+first page.
 
-A *held* scan (``snapshot`` in the API) reads all pages from the state of its first page. This node keeps that state
-(``dkv.kv.read_views``) until the last page was read, the scan has been idle for a while, or the view has grown too
-large.
+A *held* scan (``snapshot`` in the API) reads all pages from the state that its first page saw. This node keeps that
+state as a read view (``dkv.kv.read_views``). It releases the view when the last page has been read, when the scan has
+been idle for a while, or when the view has grown too large.
 """
 
 from __future__ import annotations
@@ -29,14 +29,18 @@ from dkv.store.cursors import Cursor, FolderCursor, Held, Position, decode_curso
 from dkv.store.long_counts import LongCounts
 
 HOLDS_MAX = 8
-"""The most states that one ``HeldStates`` keeps at once. Each may take ``read_views.HELD_BYTES_MAX`` of memory."""
+"""The maximum number of snapshots that one ``HeldStates`` keeps for scans at once.
+
+Each may take ``read_views.HELD_BYTES_MAX`` of memory.
+"""
 
 IDLE_S_MAX = 60.0
 """The maximum pause between two pages of a snapshot scan. It is enough for a client that writes to a slow disk."""
 
 LINGERING_S = 5.0
-"""How long a state is kept after its last page, in case that page is requested again. It equals a request's default
-timeout.
+"""How long a scan's snapshot is kept after its last page was read, in case the client retries that page.
+
+It equals a request's default timeout.
 """
 
 AGAIN = "Nothing was changed; begin the scan again."
@@ -60,7 +64,9 @@ class HeldStates:
     """The states that this node keeps for snapshot scans, by their numbers. ``now`` is in monotonic seconds."""
 
     def __init__(self, first_number: int) -> None:
-        """``first_number`` must be above all numbers that earlier processes of this node have given out."""
+        """Snapshots are numbered from ``first_number``, which must exceed all numbers that this node used before a
+        restart.
+        """
         self._readers: dict[int, _Reader] = {}
         self._released: list[Iterator[None]] = []
         self._next_number = first_number
@@ -69,7 +75,9 @@ class HeldStates:
         return len(self._readers)
 
     def begin(self, machine: KeyValue, now: float) -> int:
-        """Keep the current state, and return its number. Raises ``Busy`` if too many are kept."""
+        """Take a snapshot of the current state for a scan, and return its number. Raises ``Busy`` if too many
+        are kept.
+        """
         if len(self._readers) >= HOLDS_MAX and not self._end_one_finished():
             raise Busy(
                 f"{HOLDS_MAX} scans with snapshot are under way at this node already. {AGAIN[:-1]} in a moment, at "
@@ -81,7 +89,10 @@ class HeldStates:
         return number
 
     def read(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
-        """Read the next page. Soon after the last page the state is released. Raises ``Compacted``."""
+        """Read a page from the snapshot ``number``. Raises ``Compacted`` if that snapshot is no longer kept.
+
+        If this is the last page, the snapshot is released soon afterwards.
+        """
         page = self.read_part(number, query, machine, now)
         if page.last is None:
             self.finish(number, now)
@@ -110,9 +121,9 @@ class HeldStates:
         return machine.page(query, reader.view)
 
     def tidy(self, now: float) -> None:
-        """Release, a little at a time, the kept states whose scan is idle or whose read view is no longer valid.
+        """Release the snapshots whose scans are idle or whose read views are no longer valid.
 
-        Called after each turn (a pass of the node's Raft work).
+        Called after each iteration of the Raft loop. Each call frees only a little of the memory.
         """
         if self._readers:
             for number in [number for number, reader in self._readers.items() if _is_over(reader, now)]:

@@ -1,8 +1,8 @@
 """The one object through which the HTTP routes reach the node's keys, for the whole life of the process.
 
-The server listens before there are any keys, while the node recovers or waits to join a cluster. So the node replaces
-what the object points to: first a ``NotReadyStore``, then the ``GroupStore`` of the home group (group 1), and a
-``ShardedStore`` once the cluster is sharded.
+The HTTP server already listens while the node recovers or waits to join a cluster, when no keys are available yet. So
+``Store`` delegates to an implementation that the node replaces: first a ``NotReadyStore``, then the ``GroupStore`` of
+the home group (group 1), and a ``ShardedStore`` once the cluster is sharded.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class Store:
     def suspend(self, why: str) -> None:
         """Refuse new requests with the message ``why``, or serve them again if ``why`` is empty.
 
-        The refusals carry no cluster label. Otherwise a new client would adopt this label, and then refuse the nodes of
-        any other cluster.
+        The refusals omit the header that identifies this node's cluster. A new client remembers the first cluster that
+        it sees, and would then reject the nodes of any other cluster.
         """
         self._suspended_for = why
         if self._is_closed:
@@ -62,10 +62,11 @@ class Store:
 
 
 class NotReadyStore:
-    """The ``Keys`` of a node that is starting or was closed. It refuses every request as not applied.
+    """The implementation of ``Keys`` for a node that is starting or was closed. It refuses every request as not
+    applied.
 
-    A closed node keeps its former ``Keys`` in ``before``, for checking access tokens and for the replies still in
-    flight.
+    For a closed node, ``before`` is the previous implementation. It is still used to check access tokens, and for the
+    replies in flight.
     """
 
     def __init__(self, node: str, why: str = "", before: Keys | None = None) -> None:

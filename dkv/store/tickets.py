@@ -1,6 +1,7 @@
 """The tickets (callbacks) that carry a request of ``GroupStore`` from one stage to the next.
 
-Invariant: every ticket ends its request exactly once, with a result or with an error that says what became of it.
+Invariant: every ticket ends its request exactly once, either with a result or with an error that says whether the
+request may have been applied.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class Write(Waiter):
 
 
 class PostponedWrite:
-    """The callback of a write that waits for a leader. It retries once a leader is known or the wait times out."""
+    """The callback of a write that waits for a leader. It retries the write when a leader is known or the wait ends."""
 
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
@@ -83,10 +84,10 @@ class PostponedWrite:
 
 
 class OverruledWrite:
-    """The ticket of a write that was not applied because its leader was deposed, usually by a leadership transfer.
+    """The callback of a write that was not applied because this node lost the leadership, usually by a transfer.
 
-    The write waits until the successor is known, and is then refused with that node's address. It is not retried here,
-    since later writes of the same pipelined connection may have been accepted meanwhile.
+    It waits until the new leader is known, and then fails the write with a redirect to that node. The write is not
+    retried here, because it could then overtake or be overtaken by other writes of the same pipelined connection.
     """
 
     __slots__ = ("_error", "_store", "_write")
@@ -105,10 +106,11 @@ class OverruledWrite:
 
 
 class RecheckedWrite:
-    """The ticket of a write with an idempotency id that found the store full.
+    """The callback of a write that has an idempotency id and arrived while the store was full.
 
-    It cannot simply be refused as "not applied", because an earlier attempt may still be in flight, here or in the last
-    leader's log. So an entry that changes nothing is committed first, and the write is judged again after it.
+    Such a write cannot simply be refused as "not applied". It may be a retry whose earlier attempt is still in flight,
+    on this node or in the previous leader's log. So a no-op entry is committed first, which settles any earlier
+    attempt. The write is then checked again.
     """
 
     __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
@@ -131,7 +133,10 @@ class RecheckedWrite:
 
 
 class Read:
-    """One read request that waits for a state that is new enough. It is also the callback of each of its waits."""
+    """A read request that waits until the local state is recent enough to answer it.
+
+    This object is also the callback for those waits, such as the wait for a read index.
+    """
 
     __slots__ = ("_store", "deadline", "freshness_s", "keys", "level", "min_index", "ticket")
 

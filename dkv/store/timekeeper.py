@@ -1,8 +1,9 @@
-"""Timestamps one group's log entries, and proposes ``CLOCK`` entries, which only advance the time.
+"""Timestamps one Raft group's log entries, and proposes ``CLOCK`` entries, which only advance the time.
 
-A ``CLOCK`` entry is proposed when a key is due to expire and no write comes. One is also proposed when an idle group's
-log ends with large entries, because a checkpoint cannot free the last entries of the log. ``GroupStore`` calls the
-timekeeper in each turn (a pass of the node's Raft work).
+A ``CLOCK`` entry is proposed when a key is due to expire and there is no write to advance the time. One is also
+proposed when an idle group's log ends with large entries. A checkpoint always leaves the last entries in the log, so
+the large ones can be freed only once other entries follow them. ``GroupStore`` calls the timekeeper in each iteration
+of the Raft loop.
 """
 
 from __future__ import annotations
@@ -27,14 +28,17 @@ pause lets other requests run in between.
 """
 
 CLOCK_RETRY_S: Final = 0.1
-"""The pause after a refused ``CLOCK`` entry, which must not be retried in every turn."""
+"""The pause after a ``CLOCK`` entry (which only advances the time) was refused, before it is proposed again.
+
+Without the pause, it would be retried in every iteration of the Raft loop.
+"""
 
 CLOCK_PERIOD_MS: Final = 1000
 """While any key or lock has a time to live, the time is written to the log at least this often.
 
-A node that restarts knows only the time that is in the log, and continues from there if it becomes the leader. So a
-restart can extend a key's life by this much. The period must be shorter than the time for which a leader stays up
-between repeated restarts, or the time would never be written.
+A node that restarts and becomes the leader continues from the last time in the log. So a restart can extend a key's
+life by this much. The period must be short enough for a leader that keeps restarting to write the time at least once
+between restarts. Otherwise the time would never advance.
 """
 
 CONTACT_CHECK_S: Final = 0.02
@@ -42,10 +46,10 @@ CONTACT_CHECK_S: Final = 0.02
 
 
 class Timekeeper:
-    """The source of the time in one group's log entries.
+    """The source of the timestamps in one Raft group's log entries.
 
-    It has at most one ``CLOCK`` entry in flight, and is itself that entry's ticket (callback). ``wall_ms`` reads the
-    wall clock, from which a new cluster's time starts.
+    It also proposes ``CLOCK`` entries, which only advance the time. At most one is in flight, and this object is its
+    callback. ``wall_ms`` reads the wall clock, from which a new cluster's time starts.
     """
 
     def __init__(self, clock: Clock, wall_ms: Callable[[], int]) -> None:
@@ -60,7 +64,9 @@ class Timekeeper:
         self._paused_until = -NEVER
 
     def follow(self, replica: Replica[KeyValue]) -> None:
-        """Synchronize with the state's clock. Called in each turn before anything is proposed."""
+        """Synchronize with the time in the replicated state. Called in each iteration of the Raft loop, before
+        proposing.
+        """
         machine = replica.machine
         now = self._clock.now()
         if now >= self._check_contact_at:
@@ -74,10 +80,10 @@ class Timekeeper:
         self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=leads)
 
     def _take_over(self, replica: Replica[KeyValue], led_now: float) -> None:
-        """As a new leader, continue from the time of the log's newest entry, even if that entry is not applied yet.
+        """On becoming the leader, reset the clock to the time of the log's newest entry, even if it is not applied yet.
 
-        The clock of the leader that proposed the entry may have been behind this node's estimate, and that leader may
-        have granted a lock by its own time.
+        This node's own estimate of the time may be ahead of the previous leader's clock. That leader may have granted a
+        lock by its own clock, and continuing from the estimate would make the lock expire early.
         """
         machine = replica.machine
         payload = replica.log.last_payload_after(replica.applied_index)

@@ -1,8 +1,8 @@
 """Caches the encoded events that were sent to watchers while they caught up. Does no I/O.
 
-After a node's restart or a failover, many watchers resume from the same token. They arrive one by one, so they are not
-served together, but they need the same chunks of events. A cached chunk never becomes wrong, because the changes after
-a position in the history are fixed.
+After a node's restart or a failover, many watchers resume from the same position. They all need the same chunks of
+events, but they connect one by one, so each chunk would be encoded many times. A cached chunk never becomes stale,
+because the changes that follow a position in the history are fixed.
 """
 
 from __future__ import annotations

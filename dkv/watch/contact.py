@@ -1,8 +1,8 @@
-"""Detects that a node no longer receives its cluster's changes, which a watcher could not tell from an idle cluster.
+"""Detects that a node has been cut off from its cluster. To a watcher, that would look like an idle cluster.
 
-The node proves its contact with the leader by regular linearizable reads: when such a read succeeds, everything that
-was committed before it began has been applied here. The leader's heartbeats would prove less, because a node whose
-replies are lost still receives them while it falls behind.
+The node checks its contact with the leader by regular linearizable reads. When such a read succeeds, everything that
+was committed before it began has been applied here. The leader's heartbeats are not enough: if a node's replies are
+lost, it still receives heartbeats while it falls behind.
 
 Time is counted in *beats*, the ticks of the watchers' timer (``BEAT_S``), and not on a clock. So a process that was
 paused does not conclude that it was cut off. This module does no I/O.
@@ -20,9 +20,10 @@ One read serves all watchers of the node.
 """
 
 FREQUENT_PROBE_BEATS = 2
-"""Replaces ``PROBE_BEATS``, the timer ticks between two checks of the leader, while some watchers get pings.
+"""The number of timer ticks between two checks of the contact with the leader, while any watcher gets pings.
 
-With this shorter interval, an election of up to 1.3 s does not make a check overdue.
+It replaces the longer ``PROBE_BEATS``. The pings tell watchers when a check is overdue, and with this interval an
+election of up to 1.3 s does not cause that.
 """
 
 CUT_OFF_S = 4.0
@@ -42,15 +43,17 @@ class Contact:
     def beat(self, *, has_pings: bool = False) -> Probe | None:
         """Count one tick of the watchers' timer.
 
-        If a linearizable read is due to prove contact with the leader, return the callback with which the caller should
-        start it.
+        If it is time to check the contact with the leader, return a callback. The caller must then start a linearizable
+        read with that callback.
         """
         self._beats += 1
         interval_beats = FREQUENT_PROBE_BEATS if has_pings else PROBE_BEATS
         return None if self._beats % interval_beats else self.probe()
 
     def probe(self) -> Probe:
-        """Return the ticket for a read that begins now."""
+        """Return the callback for a linearizable read that begins now. The read's success proves contact with the
+        leader.
+        """
         return Probe(self, self._beats)
 
     def prove(self, beat: int) -> None:
@@ -61,7 +64,7 @@ class Contact:
     def is_overdue(self) -> bool:
         """Whether the last successful linearizable read is too old to prove contact with the leader.
 
-        If so, pings report that to the watchers, and a new watch waits for a read of its own.
+        If so, the pings warn the watchers, and a new watch is accepted only after a new read has succeeded.
         """
         return self._beats - self._proven_beat >= 1.5 * PROBE_BEATS
 

@@ -44,7 +44,10 @@ class Groups(Source, Protocol):
         ...
 
     def follow(self) -> None:
-        """Publish changes that were held back, if that is allowed by now. Called after each turn."""
+        """Publish the changes that were held back while this node was cut off, if it has caught up.
+
+        Called after each iteration of the Raft loop.
+        """
         ...
 
     def publish(self) -> None:
@@ -96,10 +99,10 @@ def _cut_off(whose: str) -> NoLeader:
 
 
 class Beginning:
-    """A request for a watch that is waiting for a read index, or for an index of the home group to be applied.
+    """A request for a new watch that has to wait: for a read index, or until group 1 has applied a certain index.
 
-    This object is the ticket (callback) of that wait. Its attribute ``ticket`` is the requester's callback, which gets
-    the cursor from which the watch begins.
+    This object is the callback of that wait. ``ticket`` is the callback of the request itself, and receives the
+    position from which the watch begins.
     """
 
     __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
@@ -114,7 +117,9 @@ class Beginning:
         """Set if the watch waits for a read index. Getting one also proves the node's contact with the leader."""
 
     def complete(self, value: int | None) -> None:
-        """Admit the watch. ``value`` is the read index, which a watch without a token begins from."""
+        """Start the watch, now that its wait is over. ``value`` is the read index, where a watch without a token
+        begins.
+        """
         if self.probe is not None:
             self.probe.complete(value)
         try:
@@ -197,9 +202,9 @@ class Feed:
             self.catch_up()
 
     def catch_up(self) -> None:
-        """Publish what the home group has applied since the last call.
+        """Publish the changes that the home group (group 1) has applied since the last call.
 
-        It is called after each turn, except on an unsharded node without watchers.
+        It is called after each iteration of the Raft loop, except on an unsharded node without watchers.
         """
         if self._applied != self._replica.applied_index:
             self._applied = self._replica.applied_index
@@ -234,8 +239,9 @@ class Feed:
         return encode_cursor(Cursor(self._fingerprint, tuple(positions)))
 
     def places(self, token: str) -> dict[GroupId, Place]:
-        """Decode a token into a place for each group. Raises ``BadRequest`` if it is invalid or from another
-        cluster.
+        """Decode a client's token into a position in each Raft group's history.
+
+        Raises ``BadRequest`` if the token is invalid or from another cluster.
         """
         places = {each.group: Place(each.index, each.place) for each in decode_cursor(token, self._cluster).positions}
         if not places.keys() - {NO_CUT}:
@@ -266,8 +272,9 @@ class Feed:
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:
-        """Continue ``begin`` once contact with the leader is proven. A watch without a token uses the read
-        ``index``.
+        """Start a watch after contact with the leader is confirmed. This is the second half of ``begin``.
+
+        ``index`` is the read index. It gives the starting position of a watch that has no token.
         """
         places = beginning.places
         if self._groups is not None:
@@ -285,10 +292,9 @@ class Feed:
     def _now(self, index: int) -> Place:
         """Return the position at which a watch without a token begins, given the read index ``index``.
 
-        Writes that were acknowledged before the watch was requested lie before this position. On a leader it is the
-        applied index, because a leader has acknowledged exactly the writes that it has applied. On a follower it is the
-        read index. A follower may have applied a write that the leader has not acknowledged yet, and a client that gets
-        that acknowledgement later must also get the change.
+        The watch must skip the writes that were acknowledged before it was requested, and deliver those acknowledged
+        later. A leader has acknowledged exactly the writes that it has applied, so it uses its applied index. A
+        follower uses the read index, because it may have applied a write that the leader has not acknowledged yet.
         """
         index = self._replica.applied_index if self._replica.is_leader else index
         return Place(max(index, self.home.history.oldest))

@@ -1,8 +1,8 @@
-"""Finds another node whose history still has the changes that this node has dropped, or never had.
+"""Finds another node whose history of changes goes back further than this node's.
 
-The watch routes ask here before they refuse a watch as compacted. Histories differ where a node was given a snapshot,
-or was started by a version that kept none. After such an event thousands of watchers may ask at once, so the other
-nodes are asked once for all of them, and the answers are cached for a moment.
+The HTTP routes use this before they refuse a watch as compacted. A node's history may be shorter than others' because
+it was sent a snapshot, or because it ran a version that kept no history. Thousands of watchers may then need the search
+at once. So the other nodes are asked once on behalf of all, and their answers are cached briefly.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ A *track* is one group's history of changes, and a *place* is a position in it. 
 place for each track. Tracks are read independently, except at *barriers* (``dkv.kv.barriers``), of which there are two
 kinds:
 
-- Slots have moved to another group. A reader passes their arrival only after it has read the source group up to the
-  move.
-- A prefix was deleted. A reader passes the deletion in all its groups at once. Watchers therefore get a single
+- A move of slots (hash classes of keys) between two groups. The reader continues past the move in the target group only
+  after it has read the source group up to the move.
+- A deletion of a prefix. The reader passes the deletion in all affected groups at once. Watchers therefore get a single
   ``delete_prefix`` event, which is in the right order for every key.
 
 So a stalled group delays only the changes that depend on it. A ``Crossing`` is a barrier together with its position in
@@ -49,10 +49,10 @@ class Selection(NamedTuple):
 
 
 class Track(Protocol):
-    """This node's view of one group's history of changes, up to ``revision``.
+    """This node's view of one Raft group's history of changes, up to ``revision``.
 
-    Deletions of prefixes are numbered across all groups. ``cleared`` is the number of this group's last such deletion
-    up to ``revision``.
+    Each deletion of a prefix has a sequence number that is shared by all groups. ``cleared`` is the number of the last
+    such deletion in this history.
     """
 
     @property
@@ -66,11 +66,11 @@ class Track(Protocol):
 
 
 class Merge:
-    """Reads the groups' histories of changes (*tracks*) as one stream.
+    """Reads the Raft groups' histories of changes (*tracks*) as one stream.
 
-    ``published`` is the cursor after all changes that can be put in order so far, and no reader goes beyond it.
-    ``jumps`` counts how often ``published`` has skipped changes, either in ``begin`` or because a history no longer had
-    them.
+    ``published`` is the current end of the stream. It is the cursor after all changes whose order is already known, and
+    no reader goes beyond it. ``jumps`` counts how often ``published`` has skipped changes, either in ``begin`` or
+    because a history had already dropped them.
     """
 
     def __init__(self, tracks: Sequence[Track]) -> None:
@@ -78,8 +78,9 @@ class Merge:
         self.begin(tracks)
 
     def begin(self, tracks: Sequence[Track]) -> None:
-        """Start over from the current ends of ``tracks``. Callers append the tracks of new groups to
-        ``self.tracks``.
+        """Restart the stream at the current ends of ``tracks``, the Raft groups' histories.
+
+        When a group is created later, the caller appends its history to ``self.tracks``.
         """
         self.tracks = list(tracks)
         self.published: Offsets = tuple(Place(track.revision) for track in tracks)
@@ -89,17 +90,17 @@ class Merge:
         return cursor + (START,) * (len(self.tracks) - len(cursor))
 
     def reaches(self, cursor: Offsets) -> bool:
-        """Whether this node's histories still go back to ``cursor``.
+        """Whether this node still has all changes after ``cursor``, that is, none of them was dropped from a history.
 
-        Only changes that were dropped make this false. Changes that have not arrived yet do not.
+        A cursor that is ahead of this node's histories also gives True.
         """
         return all(track.history.reaches(place) for track, place in zip(self.tracks, self.padded(cursor), strict=False))
 
     def first_kept(self, cursor: Offsets) -> Offsets:
         """Return the earliest cursor, at or after ``cursor``, from which a watch can still be served.
 
-        All changes after the result are kept. The result also does not split a *barrier* (a move of slots, or a
-        deletion of a prefix), by lying after it in one group and before it in another.
+        All changes after the result are still kept. The result is also consistent across Raft groups: a move of slots
+        or a deletion of a prefix lies either before it in all groups, or after it in all groups.
         """
         pairs = zip(self.tracks, self.padded(cursor), strict=False)
         places = [place if track.history.reaches(place) else Place(track.history.oldest) for track, place in pairs]
@@ -171,9 +172,9 @@ class Merge:
         return batch, tuple(places)
 
     def _finish_entries(self, places: list[Place], keys: Selection, batch: list[PlacedChange], count_max: int) -> bool:
-        """If ``places`` lies within any published log entry, append the rest of that entry's changes to ``batch``.
+        """Append to ``batch`` the remaining changes of each log entry that the cursor ``places`` has only partly read.
 
-        Returns whether ``batch`` has room for more changes.
+        Only published entries are read. Returns whether ``batch`` has room for more changes.
         """
         for at, published in enumerate(self.published):
             inside = places[at]
@@ -186,9 +187,10 @@ class Merge:
     def _read_changes(
         self, places: list[Place], at: int, until: int, keys: Selection, batch: list[PlacedChange], count_max: int
     ) -> Place:
-        """Append the changes of track ``at`` up to the entry ``until``, and move ``places`` past the last one.
+        """Append to ``batch`` the changes in ``self.tracks[at]``, one Raft group's history, up to the entry ``until``.
 
-        Returns the place from which to go on, as ``History.read`` does.
+        The cursor ``places`` is advanced past the last appended change. Returns the position from which to continue
+        reading, as ``History.read`` does.
         """
         history = self.tracks[at].history
         changes, reached = history.read(places[at], keys.prefix, until, count_max - len(batch))
@@ -210,10 +212,11 @@ class Merge:
     def _read_track(
         self, places: list[Place], at: int, keys: Selection, batch: list[PlacedChange], count_max: int
     ) -> bool:
-        """Append the changes of track ``at`` to ``batch``, up to its next barrier, and cross that barrier if possible.
+        """Append to ``batch`` the changes in ``self.tracks[at]``, one Raft group's history, up to its next barrier.
 
-        Updates ``places``. Returns False if the history returned only a part of those changes, so that ``read`` should
-        stop.
+        A barrier is a move of slots or a deletion of a prefix. The cursor ``places`` is advanced, and passes the
+        barrier if the other groups allow that. Returns False if the history returned only some of the changes, in which
+        case ``read`` should stop.
         """
         place = places[at]
         history = self.tracks[at].history
@@ -233,9 +236,12 @@ class Merge:
         return True
 
     def _cross(self, places: list[Place], at: int, crossing: Crossing) -> list[Crossing]:
-        """Move ``places`` past the barrier ``crossing`` of track ``at``, and return its crossings in all moved tracks.
+        """Advance the cursor ``places`` past a move of slots or a deletion of a prefix, in all Raft groups where it
+        must.
 
-        Returns an empty list, and moves nothing, if other groups must be read first.
+        ``crossing`` is that event's position in the history ``self.tracks[at]``. Returns the event's position in each
+        history in which the cursor advanced. Returns an empty list, and changes nothing, if other groups must be read
+        first.
         """
         barrier = crossing.barrier
         crossed = {at: crossing}
@@ -249,10 +255,11 @@ class Merge:
         return list(crossed.values())
 
     def _parts(self, places: list[Place], deletion: Cleared) -> dict[int, Crossing]:
-        """Return where a prefix deletion lies in each affected group's history, by track index.
+        """Return the position of a prefix deletion in each affected Raft group's history, by index into
+        ``self.tracks``.
 
-        The result is an empty dict unless the cursor ``places`` is right before the deletion in all these groups. A
-        group whose history begins after the deletion is left out, and not waited for.
+        The result is empty unless the cursor ``places`` has reached the deletion in all these groups. A group is
+        ignored if its history begins after the deletion.
         """
         if max(deletion.groups) > len(self.tracks):
             return {}
@@ -299,9 +306,9 @@ def _has_more(history: History, place: Place, keys: Selection) -> bool:
 
 
 def next_deletion(track: Track, place: Place) -> tuple[int, Crossing | None]:
-    """Return the number and crossing of the track's first deletion of a prefix after ``place``.
+    """Return the sequence number and position of the first deletion of a prefix after ``place`` in a group's history.
 
-    If there is none yet, return the lowest number that the next one can have, and None.
+    If there is none yet, return the lowest number that the next deletion can have, and None.
     """
     crossing = track.history.next_deletion(place)
     if crossing is not None and crossing.revision <= track.revision and isinstance(crossing.barrier, Cleared):
@@ -315,10 +322,10 @@ def groups_of(deletion: Crossing) -> list[int]:
 
 
 def _deletion_in(crossed: list[Crossing], prefix: str) -> Change | None:
-    """Return a single change for the deletion of a prefix in ``crossed``, or None if it does not affect ``prefix``.
+    """Combine the Raft groups' parts of one prefix deletion, ``crossed``, into a single change for a watcher.
 
-    The change has the same revision as the reply to the deletion, which is the highest revision of any group in which
-    keys were deleted.
+    Returns None if the deletion does not affect the watched ``prefix``. The change's revision is the highest revision
+    of any group in which keys were deleted. The reply to the deletion reports the same revision.
     """
     for revision, _, part in sorted(crossed, key=lambda each: -each.revision):
         if isinstance(part, Cleared) and part.had_keys:

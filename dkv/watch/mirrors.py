@@ -27,13 +27,16 @@ from dkv.watch.pull_source import PullSource
 POLL_S: Final = 0.5
 """The timeout of a long poll. A replica with no new changes answers after this time, which shows that it is alive."""
 PACE_S: Final = 0.002
-"""The pause between two pulls of a mirror that has caught up, so that one pull carries many entries of a busy group."""
+"""The pause between two requests for a group's new changes, once the local copy of its history has caught up.
+
+With the pause, one request fetches many entries of a busy group.
+"""
 RETRY_S: Final = 0.05
 """The pause after a failed pull, before the next replica is asked."""
 EXHAUSTED_CACHE_S: Final = 1.0
-"""How long a node remembers that no replica has older changes of a group than its own copy of the history.
+"""How long a node caches the finding that no replica has a longer history of a group than the node's own copy.
 
-The result is cached because thousands of watchers may ask at once.
+The finding is cached because thousands of watchers may ask for older changes at once.
 """
 PULL_BYTES: Final = 256 * 1024
 """The size limit for the changes in one answer, which travels on the same link as Raft's messages. The change that
@@ -57,9 +60,9 @@ class Pull(GroupRequest, frozen=True):
 
 
 class Pulled(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a ``Pull``, with the replica's applied ``revision`` and the ``leader`` that it knows.
+    """The answer to a ``Pull``: a part of a group's history, the replica's applied ``revision``, and its ``leader``.
 
-    ``cleared`` is the number of the group's last deletion of a prefix up to that revision.
+    ``cleared`` is the sequence number of the group's last deletion of a prefix up to that revision.
     """
 
     excerpt: Excerpt
@@ -134,14 +137,14 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
 
 
 class Mirror:
-    """A local copy of one group's history, which ``run`` keeps up to date. Implements ``dkv.watch.merge.Track``.
+    """A local copy of one Raft group's history, which ``run`` keeps up to date. Implements ``dkv.watch.merge.Track``.
 
-    ``is_placed`` says that the mirror knows the revision from which to copy. If it is passed as True, the mirror copies
-    the history from its start. Otherwise it begins at the current revision of the first replica that answers.
-    ``on_news`` is called after each pull that was applied.
+    ``is_placed`` is true once the copy's starting revision is known. Pass True to copy the history from its start. With
+    False, the copy starts at the current revision of the first replica that answers. ``on_news`` is called after each
+    batch of changes has been added.
 
-    ``silent_beats`` lets ``ShardedFeed`` detect that the mirror is cut off. The feed increments it at each tick of the
-    watchers' timer, and each answer from a replica that knows a leader resets it.
+    ``silent_beats`` is the number of ticks of the watchers' timer since the last answer from a replica that knows a
+    leader. ``ShardedFeed`` increments it, and uses it to detect that this node is cut off from the group.
     """
 
     def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:

@@ -23,7 +23,7 @@ Pinging this many takes about 4 % of a core.
 """
 
 LATE_S: Final = 0.25
-"""A ping that is this late is sent even if the current batch already has ``SLICE_WRITES`` pings.
+"""A ping that is overdue by this much is sent even if the current batch has reached its limit, ``SLICE_WRITES``.
 
 On a busy node, sending all pings in batches of that size would take seconds.
 """

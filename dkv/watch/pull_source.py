@@ -1,8 +1,8 @@
-"""Chooses the replica from which a node copies a group's history (``dkv.watch.mirrors``). Does no I/O.
+"""Chooses the replica from which a node copies a Raft group's history (``dkv.watch.mirrors``). Does no I/O.
 
-A pull from a dead node takes 1.5 s to fail, and meanwhile no watcher of this node gets the group's changes. So the
-choice avoids the two causes of such a pull: returning to a node that has just failed, and switching away from the local
-replica during an election.
+A request (*pull*) to a dead node takes 1.5 s to fail, and meanwhile no watcher of this node gets the group's changes.
+Two rules make such requests rare. A node that has just failed is avoided, and the local replica stays the source during
+an election.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from typing import Final
 from dkv.raft.contracts import NodeId
 
 AVOIDED_S: Final = 5.0
-"""How long a node is avoided after a failed pull, even if others name it as the leader. Followers serve pulls too."""
+"""How long a node is not asked for a group's history after such a request to it has failed.
+
+This applies even if other nodes name it as the leader, since followers can serve the history too.
+"""
 
 ELECTION_S: Final = 1.5
 """How long the local replica remains the source of a group's history after it has lost its leader.
 
-After this time, the cause may be that this node is cut off, and not an election.
+An election should be over by then. If there is still no leader, this node may be cut off, so another node is tried.
 """
 
 

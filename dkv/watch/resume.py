@@ -1,9 +1,12 @@
-"""Finds the cursor from which a watch continues a scan that was not a consistent snapshot of all Raft groups.
+"""Finds where a watch must start in order to continue a scan that was not a consistent snapshot of all Raft groups.
 
-Such a scan has either skipped the groups that had none of its slots, or read each group at a different moment
-(``level=none``). The groups' histories record *barriers*: moves of slots between groups, each numbered by an *epoch*,
-and deletions of prefixes, which are numbered too. The barriers after the scan show where the watch must begin in the
-skipped groups, and whether the states that the scan saw are consistent with each other.
+Such a scan has either skipped the groups that could not contain its keys, or read each group at a different moment
+(``level=none``). This module decides where the watch begins in the skipped groups, and whether the states that the scan
+saw are consistent with each other.
+
+It does so from the *barriers* that the groups' histories have recorded since the scan. A barrier is a move of slots
+(hash classes of keys) between two groups, or a deletion of a prefix. Both kinds are numbered, and a move's number is
+called its *epoch*.
 
 ``ShardedFeed`` is the caller. This module does no I/O.
 """
@@ -21,11 +24,11 @@ from dkv.watch.merge import Offsets, Track, groups_of, next_deletion
 
 
 class Onset(msgspec.Struct, frozen=True, array_like=True):
-    """A possible starting point for a watch in one group's history.
+    """A possible starting point, ``place``, for a watch in one Raft group's history.
 
-    ``deletion`` is the number of the first deletion of a prefix after ``place``, and ``groups`` are the groups which
-    that deletion affects. If there is none yet, ``deletion`` is the lowest number that it can get, and ``groups`` is
-    empty.
+    ``deletion`` is the sequence number of the next deletion of a prefix after ``place``, and ``groups`` lists the
+    groups that this deletion affects. If there is no such deletion yet, ``deletion`` is the lowest number that the next
+    one can have, and ``groups`` is empty.
     """
 
     place: tuple[int, int]
@@ -34,10 +37,11 @@ class Onset(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outline(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of one group's slot moves and prefix deletions, from ``onset`` up to its current ``revision``.
+    """A summary of one Raft group's slot moves and prefix deletions, from ``onset`` up to its current ``revision``.
 
-    ``moves`` maps the number (*epoch*) of each move to the other group of that move, and to the ``Onset`` right before
-    the move. ``epoch`` is the number of the last move that this group's history has recorded.
+    ``moves`` has an item for each move of slots into or out of the group. The key is the move's number. The value is a
+    pair: the other group involved, and the position (``Onset``) right before the move. ``epoch`` is the number of the
+    last move in this group's history.
     """
 
     revision: int
@@ -61,17 +65,18 @@ def _onset(track: Track, place: Place) -> Onset:
 
 
 def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets | None:
-    """Return a cursor, with a place for every group, that continues a scan of the groups in ``read``.
+    """Return the cursor from which a watch continues a scan that has read only the Raft groups in ``read``.
 
-    Returns None if the scan saw a move or a deletion in one group and not in another, or if a history has dropped a
-    move. The first case can happen with ``level=none``. In both cases the watch fails with 410 ``COMPACTED``.
+    The cursor has a position for every group. In an unscanned group, the watch begins right before the group's first
+    move of slots to or from a group that the watch is already reading at that time. If there is no such move, it begins
+    at the end of the group's history.
 
-    ``outlines`` has an ``Outline`` for every group. For a scanned group it starts at the scan's place, and for any
-    other at the start of the group's history. The outlines of the unscanned groups must have been made first, so that
-    every move into those groups also shows in the outlines of the scanned groups.
+    Returns None if a history has dropped a move, or if the scan saw a move or a prefix deletion in one group but not in
+    another, which can happen with ``level=none``. The watch then fails with 410 ``COMPACTED``.
 
-    In an unscanned group, the watch begins right before the group's first move to or from a group that the watch covers
-    by then. If there is no such move, it begins at the end of the group's history.
+    ``outlines`` summarises the moves and deletions of every group. A scanned group's outline starts at the scan's
+    position, and any other at the start of the group's history. The unscanned groups' outlines must be made first, so
+    that every move into those groups also appears in the scanned groups' outlines.
     """
     onsets = {group: outlines[group].onset for group in read}
     moves = [(epoch, group, other) for group, each in outlines.items() for epoch, (other, _) in each.moves.items()]

@@ -35,8 +35,10 @@ LINGER_S: Final = 30.0
 The watcher may come back.
 """
 LAG_S: Final = 0.25
-"""How long a watch waits for this node to catch up with its token. After that, the lagging groups are asked whether
-they are reachable, and the watch waits only for those that are.
+"""How long a resuming watch waits for this node to reach the position in the watch's token.
+
+After this time, the node checks which of the lagging Raft groups are reachable, and the watch keeps waiting only for
+those.
 """
 
 
@@ -76,7 +78,10 @@ def feed_of(sharding: Sharding, cluster: str) -> Feed:
 
 
 class ShardedFeed:
-    """Implements ``dkv.watch.feed.Groups`` for a sharded cluster. The mirrors are started by the first watch."""
+    """Supplies watches with the changes of all Raft groups of a sharded cluster. Implements ``dkv.watch.feed.Groups``.
+
+    It starts copying the groups' histories to this node when the first watch begins.
+    """
 
     def __init__(self, feed: Feed, sharding: Sharding) -> None:
         self._feed = feed
@@ -129,11 +134,12 @@ class ShardedFeed:
             self.publish()
 
     def beat(self) -> GroupId | None:
-        """Count one tick of the watchers' timer, and return a group that has been silent for ``CUT_OFF_BEATS``, or
+        """Count one tick of the watchers' timer. Return a group that has been silent for ``CUT_OFF_BEATS`` ticks, or
         None.
 
-        The caller then ends all watches. The group may be down for every node, so all counters start again: until the
-        next report, watches are accepted and get the changes of the other groups.
+        If a group is returned, the caller ends all watches, so that the clients try another node. But the group may be
+        down for every node. So the silence counters are reset, and until they run out again, this node accepts watches
+        and sends them the other groups' changes.
         """
         for mirror in self._mirrors:
             mirror.silent_beats += 1
@@ -212,9 +218,9 @@ class ShardedFeed:
     async def _now(self, deadline: float) -> Offsets:
         """Return the cursor for a watch that starts at the present.
 
-        The cursor comes from a *round*, a ``Survey`` of every group, that began after this call. All callers that
-        arrived before a round began share its result. They wait on an event, because a lock would let only one of them
-        continue in each pass of the event loop.
+        The cursor is found by asking every Raft group for its position (a *round* of ``Survey`` requests). The round
+        must begin after this call, and all callers that are waiting when it begins share its result. They wait on an
+        event and not on a lock, because a lock would release only one caller per iteration of the event loop.
         """
         asked = self._rounds
         while self._present[0] <= asked:
@@ -271,12 +277,11 @@ class ShardedFeed:
         return cursor
 
     async def _within_reach(self, places: dict[GroupId, Place], deadline: float) -> dict[GroupId, Place]:
-        """Return the positions in ``places`` that are worth waiting for: those of reachable groups that lag on this
-        node.
+        """Return the part of a watch's starting cursor ``places`` that this node should wait to catch up with.
 
-        The changes of unreachable groups are sent later. But if the home group (group 1) is unreachable, all of
-        ``places`` is returned. This node is then probably cut off itself, and the watcher should time out and try
-        another node.
+        That part consists of the Raft groups that lag on this node but are reachable. The changes of unreachable groups
+        are sent later. If the home group (group 1) is unreachable, all of ``places`` is returned. This node is then
+        probably cut off itself, and the watcher should time out and try another node.
         """
         lagging = self._lagging(places)
         until = min(deadline, self._routing.clock.now() + ATTEMPT_S)

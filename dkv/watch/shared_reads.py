@@ -26,7 +26,10 @@ Thousands of requests that wait for one key then cause only four reads a second.
 """
 
 VALUES_MAX: Final = 3
-"""How many of a key's values are kept for sharing: the old value, a short-lived one, and the new one."""
+"""The number of a key's recent values that are cached, so that the requests waiting for the key share one copy.
+
+Three allow for the old value, a short-lived intermediate value, and the new value.
+"""
 
 
 class Reading(NamedTuple):
@@ -74,8 +77,8 @@ class SharedReads:
         return self._outcome
 
     def row_of(self, change: Change) -> Row | None:
-        """Return the row that ``change``, a set of the key, wrote. It is decoded only for the first request
-        that asks.
+        """Return the row that ``change``, a set of the key, wrote. The row is decoded once, and cached for other
+        requests.
         """
         for record, row in self._decoded:
             if record is change.record:

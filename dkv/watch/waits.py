@@ -1,10 +1,11 @@
-"""Serves *waits*: requests that wait until one key exists, is gone, or differs from a revision.
+"""Serves *waits*: requests that wait until one key exists, is deleted, or no longer has a given revision.
 
-A wait reads its key linearizably, and then follows the history of the key's group from that read on, as a watch does.
-So it also sees a state that lasted only a moment, and it depends on no other group. It reads the key again when the
-history may be incomplete, which is after a move of slots or a snapshot.
+A wait reads its key linearizably, and then follows the history of the key's Raft group from that read on, as a watch
+does. So it notices even a state that lasted only a moment, and it depends on no other group. After a move of slots or
+the installation of a snapshot, the history may be incomplete, so the wait reads the key again.
 
-Invariant: a wait ends with a state that the key had after the wait began. It times out only after a linearizable read.
+Invariant: a wait returns a state that the key had after the wait began. Before it reports a timeout, it reads the key
+linearizably once more.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ class Sleeper(Protocol):
 
 
 def states_between(history: History, key: str, after: int, until: int, reads: SharedReads) -> Iterator[Row | None]:
-    """Yield each state that the key was given by the log entries after ``after`` and up to ``until``, in any order."""
+    """Yield each state of the key that a log entry in the range (``after``, ``until``] produced, in any order.
+
+    None means that the key was deleted or expired.
+    """
     if any(key.startswith(prefix) for prefix in history.cleared_between(after, until)):
         yield None
     place = Place(after)
@@ -159,11 +163,13 @@ class KeyWaits:
         deadline: float,
         check: Callable[[], None],
     ) -> Row | None:
-        """Wait until the key's state satisfies ``holds``, and return that state, or else the state at the time
-        ``until``.
+        """Wait until the key's row satisfies the predicate ``holds``, and return that row.
 
-        No read lasts beyond ``deadline``, except that the last read gets extra time for queueing behind other waits
-        that ended together. ``check`` is called after each read, and may end the wait by raising.
+        If that has not happened by the time ``until``, return the key's row at that time. ``check`` is called after
+        each read of the key, and may end the wait by raising.
+
+        ``deadline`` limits the reads. For the last read it is extended by the time that this request was queued behind
+        other waits that ended at the same moment.
         """
         reads = self._reads_of(key)
         reading = await self._read(request, reads, deadline)
@@ -194,8 +200,8 @@ class KeyWaits:
         return reads
 
     async def _sleep(self, request: Sleeper, wait: _Wait, track: Track, until: float) -> bool:
-        """Sleep until the key must be read again. Return True if a change in the history is the reason, not
-        the time.
+        """Sleep until the key must be read again. Return True if woken by a change in the history, and False on a
+        timeout.
         """
         read_at = min(until, self._clock.now() + CHECK_S)
         while not wait.look(track):

@@ -26,8 +26,9 @@ from dkv.watch.chunk_cache import CACHED_CHANGES_MIN, Chunk, ChunkCache
 from dkv.watch.merge import Merge, Offsets, PlacedChange
 
 SLICE_WRITES = 32
-"""The budget of one slice: the number of socket writes and history reads before the event loop runs again. They take
-about half a millisecond.
+"""The maximum number of socket writes and history reads for watchers before the event loop runs other work.
+
+This many take about half a millisecond.
 """
 
 CHANGES_PER_WRITE: Final = 8
@@ -35,10 +36,11 @@ CHANGES_PER_WRITE: Final = 8
 
 CHUNK_CHANGES = 64
 CHUNK_GROWTH_MAX: Final = 4
-"""The factor by which the number of changes in one socket write may grow beyond ``CHUNK_CHANGES``.
+"""The maximum number of changes in one socket write to a watcher, as a multiple of ``CHUNK_CHANGES``.
 
-The limit starts at ``CHUNK_CHANGES``, and doubles after each full write. Encoding the largest chunk uses up the work
-budget of one pass of the event loop (a *slice*). ``Wording`` also limits a chunk's size in bytes.
+The limit starts at ``CHUNK_CHANGES``, and doubles each time that a write reaches it. Encoding a write of the maximum
+size uses up the watchers' whole work budget for one iteration of the event loop. ``Wording`` also limits a write's size
+in bytes.
 """
 
 CACHE_BEATS: Final = 100
@@ -55,29 +57,31 @@ A client switches to another node after three missed heartbeats. Heartbeats for 
 """
 
 TURNOVER: Final = 4
-"""A watcher gets a heartbeat before 1/``TURNOVER`` of the history has been replaced by new changes.
+"""The minimum number of heartbeats that a watcher gets while new changes replace the whole history once.
 
-So heartbeats come more often under many writes, and the last position that a watcher received is still in the history
-when it reconnects.
+The history keeps only the newest changes, and a heartbeat tells the watcher its position in it. So heartbeats come more
+often under many writes, and the last position that a watcher received is still in the history when it reconnects.
 """
 
 STUCK_S: Final = 30.0
 STUCK_BEATS = round(STUCK_S / BEAT_S)
-"""A watcher that has read nothing for this long is disconnected."""
+"""A watcher that has read nothing for this many timer ticks (``STUCK_S`` seconds) is disconnected."""
 
 HALTED_CHECK_BEATS = 10
 """The number of timer ticks between two checks of the *halted* watchers, those that have stopped reading."""
 
 
 class Watcher(Protocol):
-    """A watcher's connection. Only ``Watchers`` sets ``cohort``."""
+    """A watcher's connection. ``cohort`` is the group of watchers that are sent the same bytes, set by ``Watchers``."""
 
     cohort: Cohort | None
 
     def write(self, data: bytes, shared: bytes = b"") -> bool:
-        """Write ``data`` and then ``shared``, which is not copied.
+        """Write ``data`` and then ``shared`` to the connection. ``shared`` also goes to other watchers, and is not
+        copied.
 
-        Return False if they were buffered, and no more may be written until ``Watchers.resume``.
+        Return False if the bytes had to be buffered. Nothing more may then be written until ``Watchers.resume`` is
+        called.
         """
         ...
 
@@ -98,9 +102,9 @@ class Wording(Protocol):
     """Encodes the events that are sent to watchers."""
 
     def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, bytes, int]:
-        """Encode as many of ``changes`` as fit one write, at least one.
+        """Encode as many of ``changes`` as fit into one socket write, but at least one.
 
-        Return the two parts for ``Watcher.write``, and the number encoded.
+        Return the ``data`` and ``shared`` arguments for ``Watcher.write``, and the number of changes that were encoded.
         """
         ...
 
@@ -109,7 +113,9 @@ class Wording(Protocol):
         ...
 
     def behind(self, place: Offsets) -> bytes:
-        """Encode the last event for a watcher at ``place``, whose next changes are no longer kept here."""
+        """Encode the error event that ends a watch because the changes after its position ``place`` were
+        dropped here.
+        """
         ...
 
     def farewell(self, place: Offsets | None, why: DkvError) -> bytes:
@@ -121,14 +127,16 @@ class Wording(Protocol):
 
 
 class Cohort:
-    """The watchers of one prefix that are at the same position in the history, and so are sent the same bytes.
+    """A group of watchers that watch the same prefix and are at the same position, and so are sent the same bytes.
 
-    All changes up to ``place`` were sent. ``chunk`` and ``shared`` are the data being sent, ``left`` has the watchers
-    that have not received this data yet, and ``until`` is the position after the data. ``ends`` is true if the chunk is
-    the last event of these watches. If ``is_exact`` is true, they watch only the key that equals ``prefix``.
-
-    ``count_max`` limits the number of changes in the next chunk. ``is_catching_up`` is true until the cohort has been
-    sent everything for the first time.
+    - ``place``: the position in the history up to which all changes were sent.
+    - ``chunk``, ``shared``: the two parts of the encoded events that are being sent now.
+    - ``until``: the position after these events.
+    - ``left``: the watchers that have not been sent these events yet.
+    - ``ends``: whether the watches end after these events.
+    - ``is_exact``: whether only the key that equals ``prefix`` is watched.
+    - ``count_max``: the maximum number of changes in the next chunk.
+    - ``is_catching_up``: true until the cohort has reached the end of the history for the first time.
     """
 
     __slots__ = (
@@ -161,7 +169,7 @@ class Cohort:
 
 
 def _merged(one: Cohort, other: Cohort) -> Cohort:
-    """Move the watchers of the smaller cohort into the larger one, and return that."""
+    """Merge two groups of watchers (*cohorts*) by moving the smaller into the larger, and return the larger."""
     few, cohort = sorted((one, other), key=lambda each: len(each.watchers))
     for watcher in few.watchers:
         watcher.cohort = cohort
@@ -184,23 +192,27 @@ class Watchers:
         self._idle: dict[str, Cohort] = {}
         self._idle_on_keys: dict[str, Cohort] = {}
         self._lengths: dict[int, int] = {}
-        """For each prefix length, the number of idle cohorts whose prefix has that length."""
+        """For each prefix length, how many groups of watchers (*cohorts*) are waiting for changes under such
+        a prefix.
+        """
         self._ready: deque[Cohort] = deque()
         self._early: dict[tuple[str, bool, Offsets], Cohort] = {}
-        """The cohorts (groups of watchers) whose cursor is ahead of this node's published changes in some Raft group.
+        """The groups of watchers (*cohorts*) whose position is ahead of this node in some Raft group.
 
-        They have been sent everything that this node has.
+        This node has nothing to send them until it has published more changes.
         """
         self._halted: dict[Watcher, int] = {}
-        """For each watcher that has stopped reading, the beat at which it stopped."""
+        """For each watcher that has stopped reading, the timer tick at which it stopped."""
         self._round: list[Watcher] = []
         self._due: deque[Watcher] = deque()
-        """The watchers whose heartbeat is due.
+        """The watchers that are due for a heartbeat now.
 
-        They are taken from ``_round``, which has the watchers that have not had a heartbeat in the current round.
+        Watchers get heartbeats in rotation. ``_round`` has those whose turn is still to come.
         """
         self._owed = 0.0
-        """The number of heartbeats still to be scheduled. Its fraction carries over to the next beat."""
+        """The number of heartbeats that are still to be scheduled. A fractional part carries over to the next timer
+        tick.
+        """
         self._leaving: list[tuple[Watcher, DkvError]] = []
         self._cache = ChunkCache()
         self._last_published = source.published
@@ -264,7 +276,7 @@ class Watchers:
     # ---- new changes
 
     def follow(self) -> bool:
-        """Wake the cohorts whose prefixes match newly published changes. Returns whether ``step`` has work."""
+        """Wake the watchers whose prefixes match newly published changes. Returns whether ``step`` has work to do."""
         heard, self._last_published = self._last_published, self._source.published
         self._ready += self._early.values()
         self._early = {}
@@ -310,7 +322,10 @@ class Watchers:
             del self._lengths[length]
 
     def _mark_idle(self, cohort: Cohort) -> None:
-        """Mark a cohort that has been sent everything as idle. Merge it with any idle cohort of the same prefix."""
+        """Mark a group of watchers (*cohort*) as idle, because it has been sent all changes so far.
+
+        If another idle cohort watches the same prefix, the two are merged.
+        """
         idle = self._idle_on_keys if cohort.is_exact else self._idle
         other = idle.get(cohort.prefix)
         if other is not None:
@@ -383,7 +398,10 @@ class Watchers:
         return True
 
     def _encode(self, cohort: Cohort) -> bool:
-        """Read and encode the cohort's next chunk, and set ``until``. Returns False if the read found no change."""
+        """Read and encode the next changes for a group of watchers (*cohort*). Returns False if there are none.
+
+        ``cohort.until`` is set to the position after these changes.
+        """
         count_max = cohort.count_max
         changes, cohort.until = self._source.read(cohort.place, cohort.prefix, count_max, is_exact=cohort.is_exact)
         if not changes:
@@ -398,7 +416,10 @@ class Watchers:
         return True
 
     def _write_chunk(self, cohort: Cohort) -> None:
-        """Write the cohort's chunk to as many of its remaining watchers as this slice allows."""
+        """Write the encoded events of a group of watchers (*cohort*) to each watcher that has not received them yet.
+
+        Stops early when the work budget for this iteration of the event loop is used up.
+        """
         while cohort.left and self._budget > 0:
             watcher = cohort.left.pop()
             if watcher.cohort is cohort:  # Otherwise the watcher has left meanwhile.
@@ -463,9 +484,10 @@ class Watchers:
         return bool(self._due)
 
     def _share(self) -> float:
-        """Return the fraction of all watchers that get a heartbeat in this beat.
+        """Return the fraction of all watchers that get a heartbeat at this timer tick.
 
-        It is at least ``BEAT_S / HEARTBEAT_S``, and more if writes replace a history quickly (see ``TURNOVER``).
+        It is at least ``BEAT_S / HEARTBEAT_S``. It is higher if new writes quickly push old changes out of a history
+        (see ``TURNOVER``).
         """
         share = BEAT_S / HEARTBEAT_S
         for at, track in enumerate(self._source.tracks):

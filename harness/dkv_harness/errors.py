@@ -91,9 +91,9 @@ def describe_exit(exit_code: int | None) -> str:
 
 
 def how_to_install(extra: str) -> str:
-    """Return the advice on how to install a missing extra.
+    """Return the advice on how to install a missing optional dependency group (a pip extra).
 
-    It names the checkout, because dkv is in no package index, and a package called ``dkv`` there may be another
-    project's.
+    The advice is to install from dkv's source checkout. dkv is not published in any package index, so ``pip install
+    dkv`` might install an unrelated project.
     """
     return f"run `pip install '.[{extra}]'` in the checkout of dkv"

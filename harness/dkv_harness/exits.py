@@ -37,7 +37,10 @@ class Results:
 
     @contextmanager
     def writing(self, what: str) -> Iterator[None]:
-        """Guard a block that writes the result called ``what``. If it fails, note that, print a message and go on."""
+        """A context manager for writing one result, such as a report. ``what`` names the result in the error message.
+
+        If the block fails, the failure is recorded and printed, and the command continues.
+        """
         try:
             yield
             sys.stdout.flush()
@@ -48,9 +51,10 @@ class Results:
                 print(f"dkv-harness: {what} could not be written: {why}", file=sys.stderr)
 
     def code(self, verdict: int) -> int:
-        """Return the exit code: ``verdict``, or TROUBLE if some result could not be written.
+        """Return the command's exit code, given the exit code ``verdict`` that the test result calls for.
 
-        The exit code for a violation is returned even then.
+        If a result could not be written, TROUBLE is returned instead. But a ``verdict`` that reports a violation is
+        never replaced.
         """
         return verdict if self.whole or verdict == VerdictExit.INVALID else VerdictExit.TROUBLE
 
@@ -61,7 +65,11 @@ def wants_json(context: click.Context, output: str | None) -> bool:
 
 
 def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
-    """Run ``work`` and exit with the code that it returns. Any exception becomes a message and a code other than 1."""
+    """Run ``work`` and exit the process with the code that it returns.
+
+    If it raises an exception, print a message and exit with an error code. That code is never 1, which is reserved for
+    a violated check.
+    """
     hide_arguments(sys.argv[1:])
     try:
         code = work(as_json)
@@ -94,7 +102,10 @@ def _unexpected(error: Exception) -> str:
 
 
 def _raised_in_adapter(error: Exception) -> str:
-    """Say which method of an adapter raised the error, or return "" if the error passed through none."""
+    """If an adapter's method raised the error, return a message that names the method. Otherwise return "".
+
+    An adapter is the class through which the testbed runs a system other than dkv.
+    """
     for frame, line in traceback.walk_tb(error.__traceback__):
         if isinstance(owner := frame.f_locals.get("self"), AdapterCode):
             return (

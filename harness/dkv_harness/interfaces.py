@@ -24,16 +24,16 @@ CLIENTS = "clients"
 """The name that stands for all clients, and the testbed itself, as one end of a link."""
 
 acting_process: ContextVar[int | None] = ContextVar("acting_process", default=None)
-"""The process number (logical client in the history) for which the current task is sending an operation.
+"""The number of the logical client (the history's ``process``) on whose behalf the current task sends an operation.
 
-It is needed for protocols in which each client has a name.
+Adapters need it for protocols in which each request carries the name of its client.
 """
 
 Token = Any
-"""A key's version, as it is passed to a compare-and-set: a number of whichever type the system's adapter uses.
+"""The version of a key, as it is passed to a compare-and-set. It is an int or a float, depending on the system.
 
-It is declared as ``Any`` because code compiled by mypyc would reject a float where an int is declared, and round an int
-where a float is declared.
+The type is ``Any`` because of mypyc. Compiled code would reject a float if the type were ``int``, and would round a
+large int if it were ``float``.
 """
 
 
@@ -90,10 +90,10 @@ class MessageKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """How a directed link degrades the messages that pass it. To apply a shape to a link is to *shape* the link.
+    """The degradation of a directed link, such as a delay or a loss rate. Applying one is called *shaping* the link.
 
-    ``loss``, ``duplicate`` and ``reorder`` are probabilities. ``messages`` holds shapes for particular kinds of
-    messages, which are applied first.
+    ``loss``, ``duplicate`` and ``reorder`` are probabilities. ``messages`` holds additional degradations for particular
+    types of Raft messages. These are applied before the link's general ones.
     """
 
     delay_s: float = 0.0
@@ -107,7 +107,9 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A key's value (None if absent), and the token that identifies this version in a cas."""
+    """A key's value (None if the key is absent), and its version ``token``, which a compare-and-set passes as
+    expected.
+    """
 
     value: str | None
     token: Token = 0
@@ -132,7 +134,10 @@ class NotApplied(Exception):
 
 
 class Mismatch(NotApplied):
-    """A cas did not find the expected version. Unlike other failures, this is an observation of the key's state."""
+    """Raised if a compare-and-set did not find the expected version.
+
+    Unlike other failures, this gives the checker information about the key's state.
+    """
 
     def __init__(self, code: str = "CAS_MISMATCH", node: str | None = None) -> None:
         super().__init__(code, node)
@@ -230,7 +235,9 @@ class System(Protocol):
         ...
 
     async def throttled_s(self) -> Mapping[str, float]:
-        """Return, for each node that is throttled now, for how long it has been stopped in total."""
+        """Return, for each node that is currently CPU-throttled, the total seconds for which throttling has suspended
+        it.
+        """
         ...
 
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
@@ -266,18 +273,19 @@ class Network(Protocol):
         ...
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """Return whether traffic passes each link now, or None where that is unknown.
+        """Return whether each link currently passes traffic, or None for a link whose state is unknown.
 
-        The "kernel" network sends a probe over the link; the "hook" network asks the nodes at its two ends.
+        If the kernel injects the link faults, a test packet is sent over the link. If the nodes inject them, the nodes
+        at the link's two ends are asked.
         """
         ...
 
 
 class Members(Protocol):
-    """Changes the cluster's membership (Ability.MEMBERS).
+    """The interface for changing the cluster's membership. It provides ``Ability.MEMBERS``.
 
-    Each method but ``ask_removal`` returns once the change is visible. It raises Refused if the change did not happen,
-    and Undecided if the outcome is unknown.
+    All methods except ``ask_removal`` wait until the change is visible. They raise Refused if the change did not
+    happen, and Undecided if the outcome is unknown.
     """
 
     async def add(self) -> str:
@@ -321,7 +329,11 @@ class Backups(Protocol):
     """Takes and restores backups of a system whose state can be saved while it runs."""
 
     async def take(self, node: str, file: Path) -> None:
-        """Save a backup from this node to ``file``. If it is incomplete, raise NotApplied and leave no file."""
+        """Return each node's view of the gossip membership, as ``{observing node: {member: status}}``.
+
+        A status is alive, leaving, left or failed. Nodes that do not answer are left out. The call takes about a
+        second.
+        """
         ...
 
     async def restored(self, file: Path, examine: Callable[[Any], Awaitable[None]] | None = None) -> Mapping[str, str]:
@@ -351,7 +363,7 @@ class Certificates(Protocol):
         ...
 
     async def with_old_certificates(self) -> Sequence[str]:
-        """Return the nodes that do not present their newest certificate to a client."""
+        """Return the nodes that still use an old TLS certificate, although their certificate file was renewed."""
         ...
 
 

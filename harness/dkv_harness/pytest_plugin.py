@@ -87,7 +87,9 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory, pytestconfig: 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Add each cluster's faults and logs to the report of a test that has failed, unless its error has them."""
+    """Add each cluster's faults and logs to the report of a failed test, unless the test's exception already shows
+    them.
+    """
     report = (yield).get_result()
     clusters = item.config.stash.get(_CLUSTERS, [])
     has_fixture = {"dkv_cluster", "dkv_cluster_factory"} & set(getattr(item, "fixturenames", ()))

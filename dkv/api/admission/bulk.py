@@ -25,52 +25,58 @@ TICK_S: Final = 0.05
 
 UNREAD_MAX: Final = 512
 READ_MAX: Final = 1024
-"""How many requests may wait for memory (``UNREAD_MAX``), and how many for their turn to run (``READ_MAX``).
+"""The maximum lengths of the two queues for large requests.
 
-A request that waits for memory holds up to 400 KB in buffers. A request that waits to run holds up to 128 KB that are
-not counted against the memory limit. A small node lowers both limits, but only for requests that hold large buffers.
+``UNREAD_MAX`` requests may wait for memory, and each of them holds up to 400 KB in buffers. ``READ_MAX`` requests may
+wait for their turn to run, and each of them holds up to 128 KB that are not counted against the memory limit.
+
+A node with little memory lowers both limits, but only for requests that hold large buffers.
 """
 
 PEER_SPARE_SHARE: Final = 0.4
-"""The fraction of its timeout that a request must have left to be forwarded.
+"""A request that is queued for forwarding is refused when only this fraction of its timeout is left.
 
-The request needs that time because it waits again at the other node.
+The request would need the remaining time, because it has to queue again at the other node.
 """
 
 SPARE_SHARE: Final = 0.1
 SPARE_FACTOR: Final = 4.0
-"""The time that a queued request must have left to be started.
+"""A queued request is refused when it has too little time left to finish.
 
-It needs a tenth of its timeout (``SPARE_SHARE``) and four times its usual duration (``SPARE_FACTOR``). With less time,
-it would be likely to end with the outcome ``unknown``.
+To start, it needs a tenth of its timeout (``SPARE_SHARE``) or four times its usual duration (``SPARE_FACTOR``),
+whichever is longer. With less time, it would probably time out with the outcome ``unknown``.
 """
 
 STALLED_S_MIN: Final = 0.2
-"""The minimum running time after which a request counts as stalled and releases its share of the capacity.
+"""A large request that has run for this long may count as stalled. It then lets the next request start.
 
-The request must also have run for ``SPARE_FACTOR`` times its usual duration. Such a request is waiting for something
-else, such as a Raft group without a leader, and must not hold up the requests for other groups.
+To count as stalled, it must also have run for ``SPARE_FACTOR`` times its usual duration. Such a request is waiting for
+something else, such as a Raft group without a leader, and must not hold up the requests for other groups.
 """
 
 LATE_TICK_S: Final = 0.02
 """If the periodic check of the queues runs this late, the node is short of CPU.
 
-Its requests then count as slow, not as stalled. Starting more of them would only put more log entries ahead of
-renewals.
+Long-running requests are then merely slow, so no further requests are started in their place. Starting more would only
+put more log entries ahead of the renewals of locks and keys.
 """
 
 OVERLOAD_S: Final = 1.0
 REPORT_S: Final = 10.0
-"""How long a node counts as overloaded after it refused a request, or a request waited for ``OVERLOAD_S``.
+"""How long a node counts as overloaded after the last sign of overload.
 
-The node also logs the overload at most once in this time.
+The signs are a refused request, or a request that has waited for ``OVERLOAD_S``. This is also the minimum interval
+between two log messages about overload.
 """
 
 _logger = logging.getLogger("dkv.api")
 
 
 class Work(FairQueue):
-    """The queue of the large requests that one node is to serve. Its capacity follows the size of ``window``."""
+    """The queue in which large requests wait for their turn to run at one node.
+
+    Its capacity, the total cost that may run at once, is set by the adaptive limit ``window``.
+    """
 
     def __init__(self) -> None:
         super().__init__(WINDOW_MIN, READ_MAX)
@@ -97,7 +103,7 @@ class Bulk:
         self._busy_at = self._reported_at = -NEVER
 
     def work_at(self, node: str) -> Work:
-        """Return the queue of the requests that are forwarded to this member."""
+        """Return the queue of the large requests that wait to be forwarded to ``node``."""
         if node not in self._peers:
             self._peers[node] = Work()
         return self._peers[node]

@@ -27,11 +27,11 @@ CHEAP_BYTES: Final = 256
 FORWARDED_FACTOR: Final = 3
 FORWARDED_MIN: Final = WINDOW_MIN // 64
 FORWARDED_MAX: Final = WINDOW_MIN // 2
-"""The factor and the bounds for the cost of a forwarded request.
+"""A forwarded request's cost is multiplied by ``FORWARDED_FACTOR``, and then clamped to these bounds.
 
-The *window* is the total cost that may run at once. With these values a follower fills a third of the leader's window,
-since other nodes forward too, and has 2 to 64 requests in flight. Each request takes a connection, so values of 100 KB
-take seven connections. A link with a high latency makes the window grow.
+A node limits the total cost that runs at once (its *window*). The factor makes one follower use only a third of the
+leader's window, since other nodes forward too. The bounds give a follower 2 to 64 requests in flight. Each of them
+needs a connection: with values of 100 KB, that is seven connections. A link with a high latency makes the window grow.
 """
 
 _RENEWALS: Final = -1
@@ -39,7 +39,7 @@ _READS: Final = -2
 
 
 def of_length(size_bytes: int) -> Job:
-    """Return the job of reading a body into memory.
+    """Return the queue entry (``Job``) with which a body of this size waits for memory.
 
     The job's cost is the size in bytes. Its cost class is the same as for writing a value of this size.
     """
@@ -47,7 +47,10 @@ def of_length(size_bytes: int) -> Job:
 
 
 def of_body(body: bytes, *, is_single: bool) -> Job | None:
-    """The job of serving a request with this body, or None if it is cheap. Renewals have a class of their own."""
+    """Return the queue entry (``Job``) for a request with this body, or None if it is too cheap to be queued.
+
+    Renewals are put into a separate cost class, so that they do not wait behind other large requests.
+    """
     commands = 1 if is_single else body.count(b'"cmd"')  # Within a value, these quotes would be escaped.
     cost = commands + len(body) // BYTES_PER_UNIT
     if cost <= CHEAP_MAX:
@@ -57,18 +60,18 @@ def of_body(body: bytes, *, is_single: bool) -> Job | None:
 
 
 def of_renewals(locks: int) -> Job | None:
-    """Return the job of renewing this number of locks, or None if that is too cheap to be queued."""
+    """Return the queue entry (``Job``) for renewing this many locks, or None if that is too cheap to be queued."""
     return Job(_RENEWALS, locks) if locks > CHEAP_MAX else None
 
 
 def of_reply(keys: int, size_bytes: int) -> Job | None:
-    """Return the job of reading this number of keys and bytes, or None if that is too cheap to be queued."""
+    """Return the queue entry (``Job``) for a read of this size, or None if it is too cheap to be queued."""
     cost = (keys + size_bytes // BYTES_PER_UNIT) // READS_PER_UNIT
     return Job(_READS - _class_of(cost), cost) if cost > CHEAP_MAX else None
 
 
 def of_forwarding(job: Job) -> Job:
-    """Return the job of forwarding the request that ``job`` stands for to another node."""
+    """Given a request's local queue entry ``job``, return the entry with which it waits to be forwarded."""
     cost = FORWARDED_FACTOR * job.cost
     return Job(job.kind, max(FORWARDED_MIN, min(cost, FORWARDED_MAX)))
 

@@ -27,21 +27,22 @@ WINDOW_MIN: Final = 2700
 """The minimum total cost (see ``costs``) that may run at once: two batches of 1,024 keys, or two 1 MiB values."""
 
 SHARED_S: Final = 0.5
-"""For this long after a cheap request, the cost that may run at once is reduced by half of ``WINDOW_MIN``.
+"""For this long after a small request, fewer large requests may run at once.
 
-That costs large requests about a fifth of their throughput, and halves the latency of cheap requests.
+Their total allowed cost is reduced by half of ``WINDOW_MIN``. That takes about a fifth off the throughput of large
+requests, and halves the latency of small ones.
 """
 
 QUEUEING_FACTOR: Final = 1.3
-"""A job that took more than this factor times as long as the fastest of its class counts as delayed.
+"""A job counts as delayed if it took more than this many times as long as the fastest job of its cost class.
 
-It has waited in a queue, either in the Raft log or for the CPU.
+Such a job must have waited somewhere, either in the Raft log or for the CPU.
 """
 
 EPOCH_S: Final = 10.0
-"""The interval at which the ``Window`` briefly shrinks to ``WINDOW_MIN``.
+"""The interval at which the concurrency limit (``Window``) briefly drops to ``WINDOW_MIN``.
 
-That lets it measure the shortest durations of jobs without any queueing.
+During the drop, the node can measure how long jobs take without any queueing.
 """
 
 USUAL_S: Final = 0.05
@@ -50,14 +51,14 @@ USUAL_S: Final = 0.05
 SAMPLES: Final = 16
 """The number of samples in the moving averages.
 
-A flow's mean time between two starts is not trusted until it has been measured this many times.
+It is also how many jobs of one caller (a ``_Flow``) must have started before their rate is used for predictions.
 """
 
 DRAIN_FACTOR_MAX: Final = 2.5
-"""Caps a flow's estimated time to drain at this many times the wait that a refused job could afford.
+"""Limits the estimate of the queue's delay from which a refused job's ``retry_after_s`` is computed.
 
-The estimate sets the job's ``retry_after_s``. For a new flow it may rest on a single slow start, which would grow to
-minutes when multiplied by the length of a full queue.
+The estimate is at most this many times as long as the job was able to wait. Without the limit, a new caller's estimate
+could be based on one slow job. Multiplied by the length of a full queue, that would come to minutes.
 """
 
 
@@ -109,10 +110,11 @@ class _Flow:
         return later_s
 
     def late_jobs(self, now: float, later_s: float) -> list[Job]:
-        """Return the jobs that are past their ``start_by``, and the newest job that is predicted to miss it.
+        """Return the waiting jobs that are to be refused because they cannot start by their ``start_by``.
 
-        Only one job is refused on a prediction, because a caller that ignores ``Retry-After`` sends its large body
-        again at once, whereas a waiting request costs no CPU time.
+        These are all jobs that have already missed that time, plus the newest of those that are predicted to miss it.
+        Only one job is refused on a prediction, because a refusal can be expensive: a caller that ignores
+        ``Retry-After`` sends its large body again at once. A waiting request costs no CPU time.
         """
         if self.starts < SAMPLES:
             return [job for job in self.jobs if job.start_by <= now]
@@ -128,7 +130,7 @@ class _Flow:
 
 
 class _Class:
-    """The jobs of one cost class. ``flows`` holds the waiting jobs, and its first flow is served next."""
+    """The jobs of one cost class. ``flows`` holds the waiting jobs by caller; its first item is served next."""
 
     def __init__(self) -> None:
         self.flows: dict[str, _Flow] = {}
@@ -138,8 +140,8 @@ class _Class:
 class FairQueue:
     """Shares a ``capacity`` of work or of memory among jobs.
 
-    Once ``waiting_max`` jobs are waiting, new jobs are refused for each flow (one caller's jobs) that has more than an
-    equal share of the waiting jobs.
+    The queue is full when ``waiting_max`` jobs are waiting. It then refuses a new job if that job's caller already has
+    more than an equal share of the waiting jobs.
     """
 
     def __init__(self, capacity: int, waiting_max: int) -> None:
@@ -161,9 +163,9 @@ class FairQueue:
         return True
 
     def add(self, job: Job, now: float, timeout_s: float, fraction: float = 1.0) -> bool:
-        """Queue a job that ``try_start`` did not start and return True, or refuse it and return False.
+        """Queue a job that ``try_start`` could not start. Return False if the queue is full and the job is refused.
 
-        For this job, the queue counts as full at ``fraction`` of its maximum length.
+        ``fraction`` scales the queue's maximum length for this job: with 0.5, a half-full queue counts as full.
         """
         flows = self._classes[job.kind].flows
         job.flow = f"{job.caller} {math.frexp(timeout_s)[1]}"
@@ -192,7 +194,10 @@ class FairQueue:
         return started
 
     def take_refused(self, now: float, later_s: float = 0.0) -> list[Job]:
-        """Refuse jobs that cannot start in time. ``later_s`` is the wait in the queue that follows this one."""
+        """Remove and return the waiting jobs that cannot start in time.
+
+        A job may have to pass a second queue after this one. ``later_s`` is the expected wait in that second queue.
+        """
         refused = [job for flow in self._flows() for job in flow.late_jobs(now, later_s)]
         for job in refused:
             self._refuse(job, later_s)
@@ -200,7 +205,7 @@ class FairQueue:
 
     @property
     def drain_s(self) -> float:
-        """The longest time that any flow is estimated to need until all its waiting jobs have started."""
+        """Estimate how long it will take until all waiting jobs have started, based on each caller's recent rate."""
         return max([0.0, *[flow.drain_s for flow in self._flows() if flow.starts >= SAMPLES]])
 
     def _flows(self) -> list[_Flow]:
@@ -222,8 +227,8 @@ class FairQueue:
     def _refuse(self, job: Job, later_s: float) -> None:
         """Remove a waiting job from the queue as refused, and set its ``retry_after_s``.
 
-        The retry is timed for when the wait in the job's flow will have fallen to half of the wait that the job could
-        afford.
+        The retry is timed for when the queue has become short enough. For example, a job that can wait for 4 s is told
+        to come back when the expected wait has fallen to half of that, 2 s.
         """
         patience_s = job.start_by - job.queued_at
         drain_s = min(self.waiting[job].drain_s + later_s, DRAIN_FACTOR_MAX * patience_s)
@@ -248,16 +253,16 @@ class FairQueue:
 
 
 class Window:
-    """The total cost that may run at once. As in TCP Vegas, ``size`` grows as long as jobs get no slower.
+    """An adaptive limit on the total cost of the jobs that run at once.
 
-    So the window stays small where CPUs or disks are the limit, and grows where the round trip to a majority of the
-    nodes is long.
+    As in TCP Vegas, the limit ``size`` grows as long as jobs get no slower. So it stays small if CPUs or disks are the
+    bottleneck, and grows if the round trip to a majority of the nodes is long.
     """
 
     def __init__(self) -> None:
         self._size = self._former_size = WINDOW_MIN
         self.cheap_count = 0
-        """The number of cheap requests since the last call of ``size``. The window's owner increments it."""
+        """The number of small, unqueued requests since the last call of ``size``. The window's owner increments it."""
         self._shared_until = -NEVER
         self._epoch_at = -NEVER
         self._quickest_s: dict[int, float] = {}

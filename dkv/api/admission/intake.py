@@ -26,19 +26,22 @@ from typing import Final, Protocol, cast
 from dkv.runtime.clock import Clock
 
 LARGE_BYTES: Final = 16 * 1024
-"""A read of this size counts as large, and a connection with this much waiting may be held."""
+"""A read of at least this size counts as large. A connection with this much unread data may be paused."""
 
 READING_S: Final = 0.01
 READS_MIN: Final = 32
-"""Connections are paused once an event loop pass has read for ``READING_S`` and made ``READS_MIN`` large reads.
+"""The thresholds at which the node pauses the connections that have much unread data.
 
-``READING_S`` is a tenth of the heartbeat interval. Fewer reads do not justify a system call for each open connection.
+Both must be reached in one pass of the event loop: it has spent ``READING_S`` on reading, and has made ``READS_MIN``
+large reads. ``READING_S`` is a tenth of the heartbeat interval. Pausing costs a system call for each open connection,
+which is not worthwhile for fewer reads.
 """
 
 RELEASES_PER_PASS: Final = 8
-"""How many paused connections each of the two queues of large requests resumes per event loop pass.
+"""How many paused connections with large requests are resumed in one pass of the event loop.
 
-The number is low enough that their reads seldom cause connections to be paused again.
+The limit applies separately to connections whose request has begun and to new ones. It is so low that reading the
+resumed connections seldom triggers another pause.
 """
 
 SMALL_READING_S: Final = 0.05
@@ -49,22 +52,22 @@ The pass must also have been reading for half a heartbeat interval.
 """
 
 SMALL_READS_UNTIMED: Final = 64
-"""An event loop pass is timed only after this many small reads.
+"""The node begins to measure an event loop pass's reading time only after this many small reads in it.
 
 So most reads need neither a clock reading nor a callback.
 """
 
 SMALL_RELEASES_PER_PASS: Final = 512
 SMALL_BYTES_PER_PASS: Final = 2 * 1024 * 1024
-"""The limits, in number and in bytes, on the paused small requests that one event loop pass resumes.
+"""How many paused connections with small requests one event loop pass resumes, and with how many bytes in all.
 
-Serving or refusing that many takes about ``SMALL_READING_S``.
+Serving or refusing that many requests takes about ``SMALL_READING_S``.
 """
 
 EXEMPT_MAX: Final = 128
-"""How many connections are exempt from being paused because they most recently forwarded large requests.
+"""The maximum number of connections that are never paused because other nodes forward large requests on them.
 
-The number is limited because any caller can claim to be a node.
+The most recently used connections are kept. The number is limited because any caller can claim to be a node.
 """
 
 
@@ -73,7 +76,7 @@ class Reader(Protocol):
 
     @property
     def is_reading_paused(self) -> bool:
-        """Whether the protocol has paused its transport for reasons of its own."""
+        """Whether the protocol itself has paused reading, independently of any pause by ``Intake``."""
         ...
 
     @property
@@ -83,13 +86,14 @@ class Reader(Protocol):
 
 
 class Intake:
-    """Pauses (*holds*) and resumes (*releases*) reading on the connections of one port.
+    """Pauses and resumes reading on the connections of one port, to keep the event loop responsive.
 
-    ``transports`` lists the connections, whose protocols must implement ``Reader``.
+    ``transports`` returns the connections, whose protocols must implement ``Reader``.
 
-    Connections whose request has begun have a separate queue. Their timeouts are running and they take memory, so they
-    must not wait behind thousands of new connections. Each pass of the event loop also releases the newest connection,
-    so that a large batch of renewals that arrives after a burst does not wait for the whole burst.
+    Paused connections are resumed oldest first, with two refinements. First, connections with a partly read request
+    have a separate queue. Their timeouts are running and they take memory, so they must not wait behind thousands of
+    new connections. Second, each pass of the event loop also resumes the newest connection. So a large batch of
+    renewals that arrives after a burst does not wait for the whole burst.
     """
 
     def __init__(self, clock: Clock, transports: Callable[[], Iterable[asyncio.Transport]]) -> None:
@@ -122,7 +126,11 @@ class Intake:
             del self._exempt[next(iter(self._exempt))]
 
     def note_read(self, size_bytes: int) -> None:
-        """Count a read, after its protocol has taken the data."""
+        """Count a read from a socket, and pause connections if this pass of the event loop has been reading for too
+        long.
+
+        Call it after the connection's protocol has received the data.
+        """
         if size_bytes >= LARGE_BYTES:
             self._note_large_read()
             return

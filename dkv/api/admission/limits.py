@@ -28,14 +28,17 @@ event loop for seconds.
 """
 
 LOGGED_VALUE_BYTES_MAX: Final = 1024
-"""A pipelined get goes through the log only if its value is likely to be no larger than this. Every replica reads the
-value when it applies the entry, and the reply cannot be postponed if the client is slow.
+"""The largest expected value size for which a pipelined get may be served through the Raft log.
+
+Large values are excluded for two reasons. Every replica reads the value when it applies the log entry. And the reply
+cannot be postponed if the client is slow.
 """
 
 SLOW_BODY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit for the total announced size of slow uploads that have given up their place in the memory queue.
+"""The limit for the total ``Content-Length`` of the uploads that count as slow.
 
-Most of these bytes have not arrived yet. Beyond the limit, slow uploads keep their places, so that no upload is refused
+A slow upload is moved out of the normal memory budget, so that the next request can start. Most of its bytes have not
+arrived yet. Once this limit is reached, further slow uploads stay in the normal budget, so that no upload is refused
 halfway.
 """
 
@@ -55,21 +58,29 @@ class Limits:
     """The limits that an operator or a test may change."""
 
     body_bytes_max: int = 12 * 1024 * 1024
-    """The size limit of a body. A log entry holds 2 MiB, which can grow sixfold as JSON escapes (``\\u0001``)."""
+    """The size limit of a request body.
+
+    A log entry holds 2 MiB, and JSON escapes can make that six times as long, since a control character takes six
+    bytes.
+    """
     in_flight_max: int = 1024
     """The maximum number of requests in flight. Further requests get a 429.
 
     Large requests that wait in the queues of ``dkv.api.admission.bulk`` are not counted.
     """
     pipelined_max: int = 2048
-    """How many pipelined requests, on top of ``in_flight_max``, may be served while an earlier request of their
-    connection is in flight. Further ones wait unread. The sum of both limits is below what a Raft group's store
-    accepts.
+    """How many extra requests may be in flight through HTTP pipelining, on top of ``in_flight_max``.
+
+    A request counts as pipelined if an earlier request of its connection is still in flight. Beyond the limit, such
+    requests wait unread. The sum of both limits is below the number of requests that one Raft group accepts.
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
     """The limit for the total size of the large request bodies in memory."""
     waiting_fraction: float = 1.0
-    """Scales the queue limits ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` for requests that hold large buffers."""
+    """A factor that shortens the queues for large requests (``bulk.UNREAD_MAX`` and ``bulk.READ_MAX``).
+
+    It applies only to requests that hold large buffers while they wait.
+    """
     connections_max: int = CONNECTIONS_MAX
     """The maximum number of open connections. It is lowered if the process has too few file descriptors."""
     watchers_max: int = 10_000
@@ -79,7 +90,10 @@ class Limits:
     second to each.
     """
     body_timeout_s: float = 10.0
-    """The time for each part of a body to arrive, so that a stalled sender does not count against ``in_flight_max``."""
+    """The timeout for each part of a request body to arrive.
+
+    Without it, a stalled sender would count against ``in_flight_max`` for ever.
+    """
     write_timeout_s: float = 30.0
     """How long a client may go without reading more of its reply. A client that never reads loses its connection."""
     keepalive_timeout_s: float = 75.0
@@ -99,11 +113,11 @@ class Limits:
     """A request that takes longer than this is logged."""
 
     def queued_body_bytes(self) -> int:
-        """The total size of the bodies in memory above which further bodies wait unread.
+        """The memory budget for queued request bodies. Once it is used up, further bodies wait unread.
 
-        The remainder of ``in_flight_body_bytes_max`` is for bodies that do not wait: chunked bodies, whose size is not
-        known beforehand, and the first body of each cost class (``fair_queue``). So the remainder is large enough for
-        the largest allowed body, but never more than half of the total.
+        It is less than ``in_flight_body_bytes_max``, because the rest is set aside for two kinds of bodies that never
+        wait: chunked bodies, whose size is not known beforehand, and the first body of each cost class
+        (``fair_queue``). The part set aside fits the largest allowed body, but is never more than half of the total.
         """
         total_bytes = self.in_flight_body_bytes_max
         return total_bytes - max(total_bytes // 4, min(total_bytes // 2, self.body_bytes_max))
@@ -127,7 +141,11 @@ class Admission:
         self.slow_body_bytes = 0
         self.draining = False
         self.stops_announced = 0
-        """While this is not 0, the node still serves, but fails ``/readyz`` and closes connections after a reply."""
+        """The number of announcements, currently in effect, that this node is about to stop.
+
+        While it is not 0, the node still serves requests, but fails ``/readyz`` and closes each connection after a
+        reply.
+        """
 
     @contextmanager
     def announcing_stop(self) -> Iterator[None]:
@@ -178,7 +196,10 @@ class Admission:
         self.body_bytes += size_bytes
 
     def count_as_slow(self, size_bytes: int) -> bool:
-        """Move a body's reservation to ``slow_body_bytes`` if there is room, and return whether there was."""
+        """Count an upload of this size in ``slow_body_bytes`` instead of ``body_bytes``.
+
+        Returns False, and changes nothing, if that would exceed ``SLOW_BODY_BYTES_MAX``.
+        """
         if self.slow_body_bytes + size_bytes > SLOW_BODY_BYTES_MAX:
             return False
         self.body_bytes -= size_bytes

@@ -30,7 +30,7 @@ TIMER_S: Final = 0.002
 
 
 class Caller(Protocol):
-    """What a long request needs of its ``Exchange``."""
+    """The methods and fields of an HTTP request (``Exchange``) that are needed while it waits."""
 
     waited_s: float
 
@@ -38,7 +38,10 @@ class Caller(Protocol):
 
 
 class HungUp(BadRequest):
-    """The caller has closed its connection, or only its sending side. After a half-close it still gets this error."""
+    """The error for a waiting request whose client has closed the connection, or only its sending side.
+
+    A client that has closed only its sending side still receives this error as the reply.
+    """
 
 
 def hung_up() -> HungUp:
@@ -51,7 +54,8 @@ def hung_up() -> HungUp:
 class Room(Generic[T]):
     """The open long-lived requests of one kind, with a limit on their number.
 
-    ``what`` is a verb phrase that completes the error message "This node lets 100 requests …".
+    ``what`` says what these requests do, such as "wait for keys". It is used in the error message for the limit: "This
+    node lets 100 requests wait for keys".
     """
 
     def __init__(self, admission: Admission, what: str, limit: int) -> None:
@@ -79,7 +83,7 @@ def stopping() -> ShuttingDown:
 
 
 class LongRequest:
-    """A request whose task waits. Implements ``dkv.watch.waits.Sleeper``."""
+    """A long-lived request whose asyncio task sleeps until it is woken. Implements ``dkv.watch.waits.Sleeper``."""
 
     def __init__(self, clock: Clock, in_slice: Callable[[Callable[[], None]], None]) -> None:
         self._clock = clock
@@ -107,9 +111,9 @@ class LongRequest:
             raise self._error
 
     async def wait_for_slice(self) -> None:
-        """Wait for this request's turn among those that the event loop wakes, at most ``SLICE`` per pass.
+        """Yield to the event loop, which resumes at most ``SLICE`` waiting requests in each pass.
 
-        Call it after an event that many requests have awaited together.
+        Call it after an event that many requests have awaited together, so that they do not all continue at once.
         """
         self.wake()
         await self._next_slice()
@@ -148,7 +152,7 @@ class LongRequests:
 
     @contextmanager
     def enter_unattended(self, room: Room[LongRequest]) -> Iterator[LongRequest]:
-        """Like ``enter``, for a wait that has no caller."""
+        """Like ``enter``, for a wait that continues after its client has disconnected."""
         room.check()
         request = LongRequest(self._clock, self._in_slice)
         room.open[request] = request.wake

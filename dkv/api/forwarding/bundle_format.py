@@ -8,10 +8,10 @@ from __future__ import annotations
 from dkv.sharding.rpc import Request
 
 Write = tuple[str, str, dict[str, str], bytes]
-"""The method, target, headers and body that the forwarding node would send by HTTP."""
+"""One forwarded write: the method, target, headers and body of the equivalent HTTP request."""
 
 Answer = tuple[int, str, bytes]
-"""The status, header lines and body that the leader would reply by HTTP."""
+"""The leader's reply to one forwarded write: the status, header lines and body of the equivalent HTTP response."""
 
 Answers = list[Answer | None]
 """One item for each write of a bundle. None means that the write had no effect, and must be sent by HTTP."""
@@ -22,8 +22,8 @@ class Bundle(Request, frozen=True):
 
     ``host`` and ``scheme`` are the values that the sender's HTTP connection would have.
 
-    A bundle without writes is a probe of the link. A probe with an ``id`` fails unless the leader is serving the bundle
-    with that id.
+    A bundle without writes is a *probe*, which tests the link. A probe may carry the ``id`` of an earlier bundle. It
+    then succeeds only if the leader is still working on that bundle.
     """
 
     group: int

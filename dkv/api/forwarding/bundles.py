@@ -1,17 +1,19 @@
-"""Forwards the small writes of one pass of the event loop as one request on the peer link: a *bundle*.
+"""Forwards small writes to the leader in batches (*bundles*) over the Raft link, instead of one by one over HTTP.
 
-Behind a load balancer most writes are forwarded, and a bundle saves writing and parsing HTTP twice more for each write.
-It carries the same requests and replies as HTTP would, so callers, logs and metrics see no difference.
-``dkv.api.lane.bundled`` is the leader's side.
+A bundle has the writes of one pass of the event loop. Behind a load balancer most writes are forwarded, and bundles
+save the cost of a second HTTP request and reply for each. A bundle carries the same requests and replies as HTTP would,
+so callers, logs and metrics see no difference. ``dkv.api.lane.bundled`` is the leader's side.
 
-The answer shares its link with appends and snapshots, of which megabytes may be queued. So if the answer is late, the
-link is *probed* with an empty bundle. If the probe is late too, the writes are sent again by HTTP. They are also sent
-again if the probe shows that the leader is not serving them: a leader drops answers while it reconnects, for example
-after a renewal of certificates. After any failure, a leader gets no bundles until it answers a probe in time. A node of
-an older version never answers probes.
+The leader's answer shares the link with Raft's appends and snapshots, so it can be stuck behind megabytes of them. If
+an answer is late, this node therefore tests the link with an empty bundle (a *probe*). It resends the writes by HTTP in
+two cases: the probe is late too, or the probe shows that the leader is not working on them. The second case occurs
+because a leader drops answers while it reconnects, for example after a renewal of certificates.
 
-Invariant: each write in a bundle has an idempotency id and a log position (*mark*), so sending it again does not apply
-it twice. Both come from the write's caller, or are added by this node (``dkv.api.stamps``).
+After any failure, a leader gets no bundles until it answers a probe in time. A node of an older version never answers
+probes.
+
+Invariant: each write in a bundle has an idempotency id and a cluster timestamp (*mark*), so resending it does not apply
+it twice. Both come from the write's client, or are added by this node (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
@@ -40,19 +42,26 @@ A small write has under 11 KB with its headers, so a bundle and its answer stay 
 """
 
 DEADLINE_STEP_S: Final = 0.02
-"""The deadlines of the writes in one bundle differ by less than this. The store keeps deadlines no more precisely."""
+"""Writes may share a bundle only if their deadlines differ by less than this.
+
+Nothing is lost by that, because the store does not track deadlines more precisely.
+"""
 
 LATE_S: Final = 0.2
 """The answer to a bundle or a probe counts as late after this time, which exceeds most inter-region round trips."""
 
 REMAINING_S_MIN: Final = 0.8
-"""The minimum time that a write must have left to be forwarded in a bundle.
+"""A write is forwarded in a bundle only if at least this much of its timeout is left.
 
-With less, a late answer and a late probe would leave too little time to send the write by HTTP.
+If the link is slow, the node waits for the answer, then for a test message, and then resends the write by HTTP. That
+must still fit into the timeout.
 """
 
 PROBE_INTERVAL_S: Final = 1.0
-"""The interval at which a leader is probed after a bundle to it has failed, as long as there are writes for it."""
+"""The interval at which the link to a leader is tested after a bundle to that leader has failed.
+
+The tests are sent only while there are writes to forward to that leader.
+"""
 
 
 class Overdue:
@@ -97,12 +106,13 @@ class Bundles:
         self._count = 0
         self._filling: dict[tuple[int, str, bool, int], _Pending] = {}
         self._probe_at: dict[str, float] = {}
-        """The leaders that get no bundles, each with the time from which it may be probed again."""
+        """The leaders to which no bundles are sent after a failure, each with the time of the next test of its link."""
 
     def add(self, exchange: Exchange, refusal: NotLeader, node: str, deadline: float, on_end: OnEnd) -> bool:
-        """Send a write from this ``node`` to the leader that ``refusal`` names, and later call ``on_end`` once.
+        """Add a write to a bundle for the leader that ``refusal`` names. ``node`` is this node's name.
 
-        Returns False, with nothing sent, if the request needs HTTP.
+        ``on_end`` is later called once with the result. Returns False, with nothing sent, if the write must be
+        forwarded by HTTP instead.
         """
         leader = refusal.leader
         body = exchange.content
@@ -136,7 +146,10 @@ class Bundles:
         return await links.rpc.ask(links.identity_of(leader), bundle, Answers, deadline)
 
     async def probe(self, leader: str, id: str = "") -> bool:
-        """Return whether the leader answers in time, and is serving the bundle ``id`` if one is given."""
+        """Test the link to the leader with an empty bundle, and return whether the leader answers in time.
+
+        If ``id`` is given, the leader must also still be working on the bundle with that id.
+        """
         try:
             await self.ask(leader, id, 0, [], self._clock.now() + LATE_S)
         except DkvError:
@@ -209,9 +222,10 @@ class _Pending:
         self._bundles.links.tasks.spawn(self._watch_link())
 
     async def _watch_link(self) -> None:
-        """Probe the leader while the answer is late, and end the writes as ``Overdue`` if a probe fails.
+        """While the bundle's answer is late, keep testing the link. If a test fails, end the writes as ``Overdue``.
 
-        So a slow commit is waited for, but a slow link or a lost answer is not. The bundle's deadline ends the loop.
+        So the writes keep waiting if the commit is merely slow, but not if the link is slow or the answer was lost. The
+        bundle's deadline ends the loop.
         """
         while not self._has_ended and await self._bundles.probe(self._leader.id, self._id):
             await asyncio.wait([self._task], timeout=LATE_S)

@@ -1,7 +1,8 @@
-"""Relays a watch from a node that still has the older changes, for a client that cannot be redirected there.
+"""Proxies a watch to another node, if this node no longer has the changes that the client asks for.
 
-A browser follows a redirect with ``Origin: null``, which the other node would refuse, and most other clients drop their
-access token. A relay lasts only until the client has reached the oldest change that this node has itself.
+It is used for clients that cannot follow a redirect. A browser follows a redirect with ``Origin: null``, which the
+other node would refuse, and most other clients drop their access token. Once the client has caught up with this node's
+own history of changes, the relay ends and this node serves the watch itself.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ SILENCE_S: Final = 20.0
 
 _BLOCK_END: Final = b"\n\n"
 _LAST_EVENT: Final = b"event: end\n"
-"""The start of a watch's final event. A relay drops that event, since it describes the other node."""
+"""The bytes with which a watch's ``end`` event begins.
+
+A relay does not pass that event on, because it only says why the other node has ended its stream.
+"""
 _ID: Final = b"id: "
 
 

@@ -1,9 +1,9 @@
 """Decides whether a node forwards a request, and whether it retries it after a change of leader. Does no I/O.
 
-``failover`` and dkv's fast HTTP handler (``dkv.api.lane``) carry out the decisions.
+The module ``failover`` and dkv's fast HTTP handler (``dkv.api.lane``) carry out the decisions.
 
-Invariant: after an attempt that may have taken effect, a write is sent again only with its *stamp*, the idempotency id
-and log position that keep it from being applied twice (``dkv.api.stamps``).
+Invariant: if an attempt of a write may have taken effect, the write is resent only if it has a *stamp*. A stamp is an
+idempotency id with a timestamp, which keeps the write from being applied twice (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
@@ -19,18 +19,19 @@ from dkv.protocol import auth
 from dkv.protocol.error_body import kinds_in
 
 HANDOVER_S: Final = 0.25
-"""Any write that is younger than this is retried after a change of leader.
+"""A write that fails because the leader changed is retried if it arrived less than this long ago.
 
-A leadership handover takes a few commits. The store itself waits longer than this for a leader, so a node without a
-majority does not wait twice.
+That covers a leadership transfer, which takes a few commits. The store's own wait for a leader is longer than this. So
+on a node without a majority, a write that has already waited in the store is not made to wait again.
 """
 
 ELECTION_S: Final = 3.0
-"""How long after its first failure a read or a forwarded write is retried, as long as the node expects a leader.
+"""For how long a read or a forwarded write is retried while the node expects a new leader.
 
-The time covers two elections with the longest timeout. The time before the first failure does not count, since it may
-have been spent in the old leader's queues. A write with an unknown outcome is retried until its deadline, since only an
-answer can settle the outcome.
+The time covers two elections with the longest election timeout. It counts from the request's first failure, because the
+request may have spent a long time in the old leader's queues before that.
+
+A write with an unknown outcome is instead retried until its deadline, since only an answer can settle the outcome.
 """
 
 PAUSE_S: Final = 0.02
@@ -40,8 +41,8 @@ PAUSE_S: Final = 0.02
 class Forwarding:
     """Decides which requests a node forwards to the leader, instead of redirecting their clients.
 
-    ``by_default`` is the setting ``on_follower``. ``is_of_page`` returns whether a request comes from a web page with
-    an allowed origin.
+    ``by_default`` is true if the node's setting ``on_follower`` is "forward". The callback ``is_of_page`` returns
+    whether a request comes from a web page with an allowed origin.
     """
 
     def __init__(self, *, by_default: bool, is_of_page: Callable[[Exchange], bool]) -> None:
@@ -49,9 +50,9 @@ class Forwarding:
         self._is_of_page = is_of_page
 
     def is_forwardable(self, exchange: Exchange) -> bool:
-        """Whether the request is forwarded if another node leads.
+        """Whether the request would be forwarded, rather than redirected, if this node is not the leader.
 
-        A request goes over one hop at most, so one that another node has forwarded gets a redirect. A web page's
+        A request is forwarded only once, so a request that comes from another node gets a redirect. A web page's
         request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
         would refuse.
         """
@@ -82,10 +83,10 @@ def loses_token(exchange: Exchange) -> bool:
 
 
 def repeats_itself(exchange: Exchange) -> bool:
-    """Whether the caller retries at the new leader by itself, so that a fast refusal serves it better.
+    """Whether the caller does its own retries after a change of leader, so that this node should refuse at once.
 
-    Such a caller is a forwarding node, or a client like dkv's own, whose writes have ``X-DKV-Mark`` and whose reads
-    name the cluster.
+    That is true of a forwarding node, and of clients like dkv's own. Such a client is recognised by its headers: it
+    sends ``X-DKV-Mark`` with writes, and ``X-DKV-Cluster`` with reads.
     """
     return FORWARDED_BY in exchange.headers or (MARK if exchange.attempt.is_submitted else CLUSTER) in exchange.headers
 
@@ -103,8 +104,8 @@ def may_repeat(exchange: Exchange, error: DkvError, *, is_relayed: bool = False)
 class Repeats:
     """The retry state of one request. ``is_in_doubt`` says that an earlier attempt may have taken effect.
 
-    The callback ``mark`` returns a current log position (*mark*) that is not below the given one, if this node knows
-    such a position.
+    The callback ``mark`` provides a new *mark*, the cluster timestamp that accompanies an idempotency id. It takes a
+    lower bound for the mark, and returns None if this node has no mark yet.
     """
 
     def __init__(self, forwarding: Forwarding, mark: Callable[[int], int | None]) -> None:
@@ -116,9 +117,10 @@ class Repeats:
     def next_attempt(
         self, exchange: Exchange, error: DkvError, *, age_s: float, left_s: float, expects_leader: bool
     ) -> Attempt | None:
-        """Return the next attempt, or None, after an error for which ``may_repeat`` is true. Raises ``Timeout``.
+        """Return the request's next attempt, or None if it is not to be retried. Raises ``Timeout``.
 
-        ``age_s`` is the request's age, not counting its upload and its waits in this node's queues.
+        Call it only if ``may_repeat`` is true for ``error``. ``age_s`` is the request's age, not counting its upload
+        and its waits in this node's queues.
         """
         stamp = exchange.attempt.stamp
         is_write = exchange.attempt.is_submitted
@@ -141,15 +143,20 @@ class Repeats:
         return Attempt(stamp)
 
     def _may_renew_mark(self, error: DkvError, *, is_waiter: bool) -> bool:
-        """Whether a write that was refused with ``MarkExpired`` may be sent again with a new log position (*mark*).
+        """Whether a write that was refused with ``MarkExpired`` may be resent with a new *mark* (cluster timestamp).
 
-        That is safe if no earlier attempt can have taken effect: the mark was merely old, as on a lagging follower. A
-        request that waits for a lock may always be sent again, since it keeps its place in the queue or its granted
-        lock. Delayed copies of the request still carry the old mark.
+        That is safe if no earlier attempt can have taken effect. The mark was then merely old, as happens on a lagging
+        follower.
+
+        It is also safe for a request that waits for a lock (``is_waiter``): when resent, it just keeps its position in
+        the lock's queue, or the lock that it was granted. Delayed copies of that request still carry the old mark.
         """
         return (is_waiter or not self.is_in_doubt) and set(kinds_in(error)) == {MarkExpired}
 
 
 def is_of_change(error: DkvError) -> bool:
-    """Whether the error, for any command of the request, is of a kind that a retry at another leader may avoid."""
+    """Whether the error is caused by a change of leader, so that a retry at the new leader may succeed.
+
+    For a batch, it is enough that one of its commands has failed in this way.
+    """
     return any(kind is not None and kind.is_of_change for kind in kinds_in(error))

@@ -2,8 +2,9 @@
 
 Each write is authorized, parsed, admitted, counted and logged like a request on a pipelined connection.
 
-Invariant: a write is served only if it can join its Raft group's queue at once, so no write delays the others of its
-batch by more than a commit. Every other write is *declined*: it has no effect, and the other node sends it by HTTP.
+Invariant: a write is served only if it can be submitted to its Raft group without waiting. So no write delays the rest
+of its batch by more than one commit. A write that would have to wait is *declined*: it has no effect, and the
+forwarding node resends it by HTTP.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from dkv.runtime.metrics import Metrics
 
 
 class _Received:
-    """A bundle that is being served. ``is_answered`` is set once each write has been answered or declined."""
+    """The progress of one received batch of forwarded writes.
+
+    ``is_answered`` is set once each write has a reply, or has been declined so that it is resent by HTTP.
+    """
 
     def __init__(self, bundle: Bundle, now: float) -> None:
         self.group = bundle.group
@@ -94,7 +98,10 @@ class BundledRoutes:
         self._key_meter = metrics.route(f"{KEY_PREFIX}{{key}}")
 
     async def serve(self, bundle: Bundle, deadline: float) -> Answers:
-        """The handler for ``Rpc``. Each write has a timeout of its own, so ``deadline`` is not needed."""
+        """Serve a batch of forwarded writes that arrived by ``Rpc``, and return an answer for each write.
+
+        ``deadline`` is ignored, because each write has a timeout of its own.
+        """
         if not bundle.writes:
             if bundle.id and bundle.id not in self._serving:
                 raise AnswerLost("The batch of forwarded requests has not arrived, or was answered already.")
@@ -141,7 +148,9 @@ class BundledRoutes:
             self._reply(exchange, response)
 
     def refuse(self, exchange: _BundledWrite, error: Exception) -> None:
-        """Reply with the error. If the write could succeed after a wait, decline it instead, so that it is sent by
+        """Reply to a forwarded write with ``error``.
+
+        If the write could still succeed after a wait, it gets no reply here. The forwarding node then resends it by
         HTTP.
         """
         if isinstance(error, UnknownToken) or (isinstance(error, DkvError) and may_succeed_alone(error)):

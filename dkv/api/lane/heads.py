@@ -1,12 +1,17 @@
-"""Parses the head (request line and headers) of a request with httptools, and decides whether the request is *hot*.
+"""Parses the head (request line and headers) of a request with httptools, and decides who serves the request.
 
-Hot requests are served by the *lane*, dkv's own fast HTTP handler. All others are served by aiohttp, the *full path*. A
-request is hot if it is for a key, a command, a watch or one of ``ROUTED``, any body has a ``Content-Length``, and none
-of its headers changes how it must be read. Clients that keep a connection send the same bytes again and again, so
-parsed heads are cached unless they contain something unique.
+*Hot* requests are served by the *lane*, dkv's own fast HTTP handler. All others are served by aiohttp, the *full path*.
+A request is hot if all of these hold:
 
-Invariant: treating a request as not hot only costs speed. aiohttp parses it again, and reports what is wrong with it,
-if anything.
+- It is for a key, a command, a watch, or a route listed in ``ROUTED``.
+- It has no body, or a body with a ``Content-Length``.
+- None of its headers changes how it must be read.
+
+Clients that keep a connection send the same bytes again and again. So parsed heads are cached, unless they contain
+something unique.
+
+Invariant: treating a request as not hot only costs speed. aiohttp parses the request again, and reports any error in
+it.
 """
 
 from __future__ import annotations
@@ -53,8 +58,9 @@ Longer heads are rare: they carry a long non-ASCII key, or headers that are not 
 
 KEPT_HEADS_MAX: Final = 1024
 KEPT_HEAD_BYTES_MAX: Final = 512
-"""The limits of the cache of parsed heads: their number, and the size of each. So the cache holds at most half a
-megabyte of raw heads, and about as much again in parsed form.
+"""The limits of the cache of parsed request heads: the number of heads, and the size of each.
+
+So the cache holds at most half a megabyte of raw heads, and about as much again in parsed form.
 """
 
 _LOCK_PREFIX: Final = "/v1/locks/"
@@ -72,12 +78,12 @@ ROUTED: Final = {
     ("DELETE", _LOCK_PREFIX): False,
     ("GET", _WAIT_PREFIX): False,
 }
-"""The requests that dkv's fast HTTP handler (the *lane*) serves by running their ordinary handler in a task.
+"""The routes for which dkv's fast HTTP handler (the *lane*) runs the route's ordinary handler in a task.
 
 Each key is a method and a path, without the name of a lock or key. The value says whether the request takes a body.
 
-Every route for data must be served in the lane. A connection that was handed to aiohttp never returns to the lane, so a
-single request for a route that the lane lacks doubles the cost of all later gets on that connection.
+The lane must be able to serve every route for data. Any other request moves its connection to aiohttp for good, which
+doubles the cost of all later gets on that connection.
 """
 
 _KEPT_HEADERS: Final = {
@@ -138,15 +144,16 @@ _GRAPHIC: Final = bytes(range(0x21, 0x7F))
 
 
 class Head:
-    """The parsed head of a hot request.
+    """The parsed request line and headers of a request that dkv's fast HTTP handler serves.
 
     - ``name``: the HTTP method, such as "GET".
-    - ``method``: how the request is parsed (``dkv.api.plans``), or None for a request in ``ROUTED``.
-    - ``headers``: only those that a handler may read.
+    - ``method``: the parser for the request (``dkv.api.plans``), or None for a route in ``ROUTED``.
+    - ``headers``: only the headers that a handler may read.
     - ``argument``: the key in the path, still percent-encoded.
     - ``is_command``: the request is ``POST /``.
     - ``asks_for_pipelining``: the request has ``Keep-Alive: pipeline`` (``dkv.protocol.pipelining``).
-    - ``shared_group``: the Raft group that this header names if independent calls share the connection, or else 0.
+    - ``shared_group``: the number in ``Keep-Alive: pipeline, group=3``, or 0 if there is none. It says that independent
+      calls to this Raft group share the connection.
     """
 
     __slots__ = (
@@ -302,7 +309,7 @@ def _parse(raw: bytes) -> Head | None:
 
 
 def _routed_path(target: str) -> str:
-    """The target's path as ``ROUTED`` lists it."""
+    """Return the path under which ``target`` is looked up in ``ROUTED``: without the query, key or lock name."""
     if target.startswith(_LOCK_PREFIX):
         return _LOCK_PREFIX
     return _WAIT_PREFIX if target.startswith(_WAIT_PREFIX) else target.partition("?")[0]

@@ -2,14 +2,19 @@
 
 The lane (dkv's own fast HTTP handler) has one ``Pipeline`` for each connection. This module does no I/O.
 
-Invariant: the effect is the same as serving the requests one by one (RFC 9112 §9.3.2). So requests overlap only where
-one queue of one Raft group keeps their order: writes in the group's log, or linearizable reads in its ReadIndex
-*rounds* (one confirmation of leadership that serves many reads). A get after a write goes through the log too, where it
-sees the sets before it and none after it. Everything else waits until the pipeline is empty.
+Invariant: the effect is the same as serving the requests one by one (RFC 9112 §9.3.2). So requests may overlap only if
+a single queue of one Raft group keeps them in order. There are two such queues:
 
-A request that its queue refuses, because its slot moves or its leader is deposed, is *taken back* and served again
-alone. But if a later request has been served meanwhile, the client gets the refusal, since a retry would take effect
-out of order.
+- The group's log orders writes. A get that follows a write goes through the log too, so it sees the earlier sets and
+  none of the later ones.
+- The group's ReadIndex *rounds* order linearizable reads. A round is one confirmation of leadership that serves many
+  reads.
+
+Any other request waits until the pipeline is empty.
+
+A group may refuse a request, because the key moves to another group or the leader is deposed. The request is then
+*taken back*, and is served again with no other request in flight. But if a later request has been served meanwhile, a
+retry would take effect out of order, so the client gets the refusal.
 """
 
 from __future__ import annotations
@@ -34,7 +39,11 @@ It also bounds the size of the replies to sets, which echo the values.
 
 
 class Way(Enum):
-    """How a pipelined request is served: by itself, as a write, as a get through the Raft log, or by ReadIndex."""
+    """How a pipelined request is served.
+
+    ``ALONE``: with no other request of its connection in flight. ``WRITE``: as a write in the Raft log. ``LOG_READ``:
+    as a get that goes through the Raft log. ``ROUND_READ``: as a linearizable read by ReadIndex.
+    """
 
     ALONE = auto()
     WRITE = auto()
@@ -98,18 +107,19 @@ class Pipeline:
         return self._is_open and len(self._begun) < REQUESTS_MAX and self._bytes < BYTES_MAX
 
     def way_of_write(self) -> Way:
-        """Return how the next write is served.
+        """Return whether the next write may overlap with earlier requests (``WRITE``) or must wait for them
+        (``ALONE``).
 
-        A write that follows a ``ROUND_READ`` has to wait. Such a read looks at the state only when its ReadIndex round
-        ends, and must not see the later write.
+        It must wait if it follows a linearizable read by ReadIndex (``ROUND_READ``). Such a read looks at the state
+        only after the leadership is confirmed, and must not see the later write.
         """
         return ALONE if self._begun and self._begun[-1].way is ROUND_READ else WRITE
 
     def way_of_read(self, *, is_linearizable: bool, is_strong: bool, has_one_key: bool) -> Way:
-        """Return how the next read is served.
+        """Return how the next read is served: by ReadIndex, through the Raft log, or with no other request in flight.
 
-        A read at a level below linearizable cannot join a ReadIndex round, because it is answered at once from the
-        current state.
+        A read at a level below linearizable never uses ReadIndex, because it is answered at once from the current
+        state.
         """
         if self._begun and self._begun[-1].way is not ROUND_READ:
             is_behind_write = self._writes > 0 or is_strong
@@ -130,7 +140,10 @@ class Pipeline:
             self._count_write(request, 1)
 
     def is_first(self, request: Pipelined) -> bool:
-        """Whether all earlier requests have been answered. Only then may a ``ROUND_READ`` be answered."""
+        """Whether all earlier requests of the connection have been answered.
+
+        Only then may a linearizable read by ReadIndex (``ROUND_READ``) be answered.
+        """
         return self._begun[0] is request
 
     def end(self, request: Pipelined, response: Response) -> None:
@@ -139,9 +152,10 @@ class Pipeline:
         self._stop(request)
 
     def take_back(self, request: Pipelined, refusal: DkvError) -> None:
-        """Withdraw a request that was refused without effect, so that it can be served again.
+        """Withdraw a request that was refused without having any effect, so that it can be retried.
 
-        No other request begins until this one has been answered with ``refusal``, or has returned to ``waiting``.
+        The pipeline then begins no other request until ``next_answered`` has dealt with this one. That method either
+        queues the request for the retry, or returns it to be answered with ``refusal``.
         """
         request.refusal = refusal
         self._is_open = False
@@ -156,8 +170,10 @@ class Pipeline:
     def next_answered(self) -> Pipelined | None:
         """Remove and return the oldest request if its reply can be sent now, and otherwise return None.
 
-        The reply is the request's ``response``, or its ``refusal`` if it has no response. Once nothing is running, the
-        taken-back requests at the end of the pipeline return to ``waiting``, to be served again.
+        The reply is the request's ``response``, or its ``refusal`` if it has no response.
+
+        This method also arranges retries. Once no request is running, each request that ``take_back`` has withdrawn is
+        moved back to ``waiting``, unless a later request has already been served.
         """
         begun = self._begun
         if begun and begun[0].response is None:

@@ -44,19 +44,20 @@ UNREAD_BYTES_MAX: Final = 64 * 1024
 """How many bytes of replies a client may leave unread before its further requests are no longer served."""
 
 COPIED_BYTES_MAX: Final = KERNEL_BYTES + BACKLOG_SLICE_BYTES
-"""A reply body up to this size is copied behind its headers and written at once, which is faster.
+"""A reply body up to this size is joined with its headers and written in one call, which is faster.
 
-Larger bodies are shared between connections (``dkv.api.unsent``), but each such connection still buffers about this
-many bytes.
+A larger body is not copied, so that connections can share it (``dkv.api.unsent``). Each of these connections still
+buffers about this many bytes of its own.
 """
 
 PARTIAL_REQUEST_WAIT_S: Final = 1.0
-"""How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
-apply.
+"""How long the fast HTTP handler waits for the rest of an incomplete request.
+
+After this time it hands the connection to aiohttp, where the node's configured timeouts apply.
 """
 
 RESERVED_S: Final = 1.0
-"""The timeout on a connection beyond the connection limit.
+"""The timeout for a connection that was accepted although the node is at its connection limit.
 
 It applies separately to the request's head, the request's body, and the reply.
 """
@@ -67,16 +68,18 @@ cost more than serving a request.
 """
 
 REFUSALS_PER_SWEEP: Final = 25
-"""How many data requests on connections beyond the limit are refused immediately in each ``SWEEP_S``.
+"""How many clients beyond the connection limit get an immediate refusal in each interval of ``SWEEP_S``.
 
-Further requests wait for the next periodic check of the connections (the *sweep*). A refusal, including its connection,
-costs as much as several gets. So clients that retry without a pause would otherwise take most of the node's time.
+This concerns requests for data. Further ones are refused only at the next periodic check of the connections. The delay
+slows down clients that retry without a pause. They would otherwise take most of the node's time, since accepting and
+refusing a connection costs as much as several gets.
 """
 
 WAITING_PER_SWEEP: Final = 256
-"""How many waiting requests from beyond the connection limit each periodic sweep refuses, oldest first.
+"""How many delayed refusals are sent at each periodic check of the connections, oldest first.
 
-Refusing the maximum number of such connections thus takes two seconds.
+They go to clients beyond the connection limit (see ``REFUSALS_PER_SWEEP``). At this rate, it takes two seconds to
+refuse the maximum number of such clients.
 """
 
 _FOR_DATA: Final = re.compile(rb"\s*[A-Z]+ /(v1/|[ ?])")
@@ -106,10 +109,11 @@ class Lanes:
     ) -> None:
         """Store the state that the connections share.
 
-        ``full`` makes aiohttp's protocol for a connection that is handed over. Its argument says whether the connection
-        is beyond the connection limit. If ``hot`` is None, every connection is handed over. ``turn_away`` makes the
-        reply for a client beyond the limit that is refused before its request is read. ``no_place`` counts any other
-        refusal of a client beyond the limit, and returns the error for it.
+        - ``hot`` serves the requests that do not need aiohttp. If it is None, every connection is handed to aiohttp.
+        - ``full`` creates aiohttp's protocol for a connection that is handed over. Its argument says whether the
+          connection is beyond the connection limit.
+        - ``turn_away`` returns the reply for a client beyond the limit that is refused before its request is read.
+        - ``no_place`` returns the error for any other refusal of a client beyond the limit, and counts that refusal.
         """
         self.hot = hot
         self.places = places
@@ -122,8 +126,9 @@ class Lanes:
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
-        """The connections beyond the connection limit whose request has not begun, with their times of arrival, oldest
-        first.
+        """The connections that were accepted beyond the connection limit, and have not begun a request yet.
+
+        Each maps to its time of arrival. The oldest comes first.
         """
         self.refusals_left = REFUSALS_PER_SWEEP
         self.now = 0.0
@@ -270,8 +275,8 @@ class Lane(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the new connection.
 
-        If too many connections are beyond the connection limit, the oldest of them that has not begun a request is
-        refused. That may be the new connection itself.
+        A node accepts some extra connections beyond its connection limit. If there are now too many of those, it
+        refuses the oldest one that has not begun a request. That may be the new connection itself.
         """
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         with contained(self._transport):
@@ -397,9 +402,10 @@ class Lane(asyncio.Protocol):
         return False
 
     def _move_in(self) -> bool:
-        """Try to count this connection, which is beyond the limit, as a regular one. Return whether that succeeded.
+        """For a connection that was accepted beyond the connection limit, check whether there is room for it now.
 
-        If it did not, a complete request is answered under the rules for connections beyond the limit.
+        If so, count it as a regular connection and return True. Otherwise return False. A request that has already
+        arrived is then refused, postponed, or handed to aiohttp.
         """
         lanes = self._lanes
         if lanes.places.move_in():
@@ -415,10 +421,10 @@ class Lane(asyncio.Protocol):
         return self._refuse()
 
     def _refuse(self) -> bool:
-        """Refuse a request on a connection beyond the limit, at a fraction of aiohttp's cost.
+        """Refuse a request because the node is at its connection limit. This is much cheaper than a refusal by aiohttp.
 
-        A request that the fast handler cannot serve is handed to aiohttp instead. Always returns False, like
-        ``_leave_lane``.
+        If the fast HTTP handler cannot parse the request, the connection is handed to aiohttp instead. The result is
+        always False, which tells ``_begin_next`` that no request was begun.
         """
         lanes = self._lanes
         hot = self._lanes.hot
@@ -436,9 +442,10 @@ class Lane(asyncio.Protocol):
         return False
 
     def _leave_lane(self) -> bool:
-        """Hand the connection to aiohttp if all earlier requests are answered; otherwise a later call will.
+        """Hand the connection to aiohttp if all earlier requests are answered. Otherwise do nothing until the next
+        call.
 
-        Always returns False, for ``_begin_next`` to return: no request was begun.
+        The result is always False, which tells ``_begin_next`` that no request was begun.
         """
         if self._pipeline.is_empty:
             self._become_full(b"")
@@ -520,7 +527,8 @@ class Lane(asyncio.Protocol):
     def fail(self, error: Exception) -> None:
         """Close this connection after an unexpected error.
 
-        For an error in a callback of the transport, the event loop closes the connection itself.
+        This is not needed for an error in one of the transport's callbacks, because the event loop then closes the
+        connection itself.
         """
         self._end()
         end_connection(self._transport, error)
@@ -534,7 +542,7 @@ class Lane(asyncio.Protocol):
             self._transport.close()
 
     def _give_away(self, response: StreamedResponse) -> None:
-        """Hand the connection to a streamed response (a watch), which counts against a limit of its own."""
+        """Hand the connection over to a watch's event stream. From then on it counts against the limit for watches."""
         self._lanes.open.discard(self)
         self._lanes.places.free(self._is_reserved)
         if self._is_reading_paused:

@@ -321,7 +321,9 @@ def _refusals(found: Iterable[type[DkvError]]) -> Json:
 
 
 def _sentence(kind: type[DkvError]) -> str:
-    """The first paragraph of the error's docstring, and its own fields, as Markdown."""
+    """Describe an error class in Markdown: the first paragraph of its docstring, and the extra fields that it
+    may have.
+    """
     fields = f" It may have {', '.join(f'`{name}`' for name in kind.fields)}." if kind.fields else ""
     return " ".join((kind.__doc__ or "").partition("\n\n")[0].split()).replace("``", "`") + fields
 

@@ -58,9 +58,9 @@ ENDPOINTS: Final = {
 }
 
 _OF_AN_ELECTION: Final = frozenset({"leader", "read", "replicas"})
-"""The checks of ``/readyz`` that fail on every node during an election.
+"""The names of the ``/readyz`` checks that fail on every node while an election is running.
 
-``replicas`` fails only during the first election.
+The check ``replicas`` does so only during the cluster's first election.
 """
 
 FULL: Final = "this node has reached its connection limit, and rejects new clients"
@@ -140,9 +140,9 @@ class AdminRoutes:
     async def readyz(self, exchange: Exchange) -> Response:
         """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks.
 
-        With ``wait``, the probe waits up to that long for an election to end, so that a load balancer does not drop all
-        nodes at once. For the same reason, a node at its connection limit passes, with a warning. Otherwise the other
-        nodes would get its clients, and reach their limits too.
+        Two rules keep a load balancer from dropping all nodes. First, with ``?wait=``, the request waits up to that
+        long for an election to end. Second, a node at its connection limit still passes, with a warning. If it failed,
+        the other nodes would get its clients, and reach their limits too.
         """
         with suppress(BadRequest):  # A balancer may have a parameter of this name for itself.
             exchange.may_wait_s = parse_wait("wait", parameter_in(exchange.query, "wait") or "0", TIMEOUT_S_MAX)

@@ -19,8 +19,9 @@ BACKUPS_MAX: Final = 4
 """How many backups one node sends at once. Each may keep a checkpoint file on disk that would otherwise be deleted."""
 
 HAND_OVER_S: Final = 5.0
-"""How long ``Download.send`` waits for the server to hand it the connection. That happens in the same pass of the event
-loop, or never if the client has disconnected.
+"""How long ``Download.send`` waits for the HTTP server to hand over the connection.
+
+Normally the handover happens in the same pass of the event loop. It never happens if the client has disconnected.
 """
 
 _CONTENT_TYPE: Final = f"Content-Type: {BYTES}\r\n"

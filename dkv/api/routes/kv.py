@@ -52,21 +52,27 @@ _INVITATION: Final = f"{invitations.HEADER}: 1\r\n"
 
 
 def job_of(exchange: Exchange, body: bytes) -> Job | None:
-    """Return the ``Job`` with which a request with this body is queued, or None if it is too cheap to be queued."""
+    """Return the admission queue entry (``Job``) for a request with this body, or None if it is too small to
+    be queued.
+    """
     if len(body) <= costs.CHEAP_BYTES:
         return None
     return costs.of_body(body, is_single=bool(exchange.argument) or body.startswith(b"{"))
 
 
 def job_of_gets(store: Store, commands: Sequence[Command]) -> Job | None:
-    """Return the ``Job`` with which the gets in a write batch are queued, or None if they are too cheap to be
-    queued.
+    """Return the admission queue entry (``Job``) for the gets in a batch that also writes.
+
+    Returns None if their values are so small that they need not be queued.
     """
     return _job_of_values(store, [each.key for each in commands if each.op is _GET])
 
 
 def _job_of_values(store: Store, keys: Sequence[str]) -> Job | None:
-    """Return the ``Job`` for reading these keys, estimated from their values' current sizes, or None if it is cheap."""
+    """Return the admission queue entry (``Job``) for reading these keys, or None if the read need not be queued.
+
+    The cost is estimated from the current sizes of the values.
+    """
     size_bytes = 0
     for key in keys:
         size_bytes += store.keys.stored_bytes(key)
@@ -90,9 +96,10 @@ class KeyValueRoutes:
         self.command = self._handler(COMMAND)
 
     def resource(self) -> Resource:
-        """Return the resource ``/v1/kv/{key}``.
+        """Return the route ``/v1/kv/{key}`` with its handlers.
 
-        The server itself registers the handler ``command`` for ``POST /``, because that path also has a GET.
+        ``POST /`` is not included. The server registers that route itself, because ``GET /`` is handled by another
+        module.
         """
         handlers = {name: self._handler(method) for name, method in BY_KEY.items()}
         return Resource(f"{KEY_PREFIX}{{key}}", handlers, is_conditional=True, need=Need.TOKEN)
@@ -142,16 +149,18 @@ class KeyValueRoutes:
         return self.respond(exchange, plan, reply)
 
     def job_of_read(self, plan: Plan) -> Job | None:
-        """Return the ``Job`` with which a plan's reads are queued, or None if they are too cheap to be queued."""
+        """Return the admission queue entry (``Job``) for a request's reads, or None if they are too small to
+        be queued.
+        """
         if isinstance(plan, ReadPlan):
             return _job_of_values(self._store, plan.keys)
         return job_of_gets(self._store, plan.commands) if plan.has_gets else None
 
     def begin(self, exchange: Exchange, plan: Plan, ticket: Ticket) -> None:
-        """Carry out a plan without a coroutine.
+        """Submit a parsed request (``plan``) to the store, without needing a coroutine.
 
-        The callback ``ticket`` gets the outcome, which is to be passed to ``respond``. It may be called before this
-        method returns.
+        The store delivers the result to the callback ``ticket``, possibly before this method returns. Pass that result
+        to ``respond`` to get the reply.
         """
         deadline = exchange.deadline(self._timeout_s)
         if isinstance(plan, WritePlan):
@@ -165,9 +174,10 @@ class KeyValueRoutes:
         )
 
     def queue_of(self, plan: Plan, group: int, *, is_log_read: bool) -> Queue | None:
-        """Return the Raft group's queue that can serve a pipelined request at once, or None.
+        """Return the queue of the Raft group that can serve a pipelined request without a wait, or None.
 
-        The queue must be that of ``group``, unless ``group`` is 0. ``is_log_read``: the plan is a get through the log.
+        If ``group`` is not 0, only that group is considered. ``is_log_read`` says that the request is a get which is to
+        go through the Raft log.
         """
         keys = self._store.keys
         if isinstance(plan, WritePlan):  # A batch with gets is not pipelined: its reply could be of any size.

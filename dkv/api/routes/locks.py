@@ -8,11 +8,11 @@ lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke anothe
 Invariants:
 
 - A reply says how much longer the client holds the lock (``ttl``), and how long the request spent at this node
-  (``waited``). A client that adds both to the time at which it sent the request never overestimates how long it holds
-  the lock. Both are computed from the request's own last log entry (``dkv.kv.log_clock.promise``).
-- This node may claim or release a lock on behalf of a request. Such a write never takes away what another request of
-  the same client was promised (``_Overlap``). The node releases a lock only if an attempt of the same request has
-  waited for that grant at this node.
+  (``waited``). The client holds the lock at least until ``waited + ttl`` seconds after it sent the request. Both
+  numbers are computed from the request's own last log entry (``dkv.kv.log_clock.promise``).
+- This node sometimes renews or releases a lock by itself, on behalf of a waiting request. Such a write never shortens
+  the time that another request of the same client was promised (see ``_Overlap``). The node releases a lock only if an
+  attempt of the same request was waiting for that lock at this node when it was granted.
 """
 
 from __future__ import annotations
@@ -61,8 +61,9 @@ UNLOCK_PARAMETERS: Final = frozenset({"token", "now"})
 WAITERS_MAX: Final = 4096
 """How many requests may wait for locks at once, each with a connection and a task.
 
-The node also keeps waiting for up to as many requests whose callers have disconnected, so that a lock granted to one of
-them passes to the next waiter at once. Beyond that number, such a grant lasts for ``locks.UNCLAIMED_MS``.
+In addition, the node tracks up to this many waiters whose clients have disconnected. If one of those is granted its
+lock, the node passes the lock to the next waiter at once. A lock that is granted to an untracked waiter stays taken for
+``locks.UNCLAIMED_MS``.
 """
 
 PAGE_LOCKS_MAX: Final = 1000
@@ -107,8 +108,10 @@ class FreedReply(msgspec.Struct, gc=False):
 
 
 class RevokedReply(msgspec.Struct, gc=False):
-    """The reply to a revocation. ``token`` is that of the revoked grant, or null if the lock was free. ``ttl`` is the
-    seconds until the lock passes on.
+    """The reply to revoking a lock.
+
+    ``token`` is the fencing token of the revoked holder, or null if the lock was free. ``ttl`` is the seconds until the
+    next waiter can get the lock.
     """
 
     name: str
@@ -117,8 +120,9 @@ class RevokedReply(msgspec.Struct, gc=False):
 
 
 class HeldReply(msgspec.Struct, gc=False):
-    """The reply to a client that holds the lock. It holds it for ``ttl`` + ``waited`` seconds after sending the
-    request.
+    """The reply to a client that has got or renewed a lock.
+
+    The client holds the lock for ``ttl`` + ``waited`` seconds, counted from when it sent the request.
     """
 
     name: str
@@ -150,10 +154,12 @@ class RenewedReply(msgspec.Struct, gc=False):
 
 @dataclass(slots=True)
 class _Overlap:
-    """One client's requests for one lock that overlap in time at this node, as when the client times out and retries.
+    """Tracks one client's concurrent requests for one lock at this node. They occur when a client times out and
+    retries.
 
-    A log entry that one of these requests proposes could undo a promise made to another of them. A request that arrives
-    later is not at risk: its own entry comes later, and it is answered from the state after that entry.
+    They must be coordinated. Otherwise the node could release or shorten the lock for one request, after it has told
+    another that the client holds the lock. Requests that arrive later need no such care: their log entries come later,
+    and their replies are based on the state after those entries.
     """
 
     name: str
@@ -370,10 +376,9 @@ class LockRoutes:
             waiters.remove(overlap.name, overlap.id, wake)
 
     async def _wait_unattended(self, overlap: _Overlap, until: float, term: int) -> None:
-        """Keep waiting for a caller that has disconnected, only to release the lock to the next waiter once it is
-        granted.
+        """Keep waiting for a lock after the client has disconnected, in order to release it as soon as it is granted.
 
-        If that fails, the unclaimed grant soon expires.
+        The next waiter then gets the lock without delay. If the release fails, the lock soon expires anyway.
         """
         try:
             with suppress(DkvError), self._long_requests.enter_unattended(self._abandoned) as request:
@@ -418,9 +423,10 @@ class LockRoutes:
             await self._write_as_leader(locks.unlock(overlap.name, overlap.id), self._timeout_s)
 
     async def _write_as_leader(self, command: Command, timeout_s: float) -> Result:
-        """Write a command on behalf of a request, and fail at once if this node is not the leader.
+        """Propose a lock command that this node issues for a request. Fail at once if this node is not the leader.
 
-        A write that waited for an election could be applied after a later grant of the lock.
+        The command must not wait for an election, because it could then be applied after the lock has been granted
+        again.
         """
         self._store.keys.locks().check_leader()
         (result,) = await self._store.keys.write((command,), deadline=self._clock.now() + timeout_s)
@@ -522,9 +528,9 @@ def _parse_renewals(body: bytes) -> list[Renewal]:
 
 
 def _arrived_at(exchange: Exchange) -> float:
-    """Return when the request reached the cluster, or a slightly later time.
+    """Return when the request first reached any node of the cluster. The result may be slightly too late.
 
-    That can be well before it reached this node, since a forwarding node may have kept it during an election.
+    That can be well before the request reached this node, since a forwarding node may have kept it during an election.
     """
     return exchange.started - (0.0 if exchange.attempt.stamp is None else exchange.attempt.stamp.age_s)
 

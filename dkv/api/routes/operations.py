@@ -1,6 +1,6 @@
-"""The interface through which the operators' routes ask the node about itself and its cluster.
+"""The interface through which the admin routes, such as ``/status``, query and control the node.
 
-``dkv.node.status`` implements it. Errors and deadlines are as for ``dkv.store.contract.Keys``.
+``dkv.node.status`` implements it. Its methods treat errors and deadlines like those of ``dkv.store.contract.Keys``.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ class Operations(Protocol):
         ...
 
     def check_groups(self) -> str:
-        """Return "ok", or why this node cannot serve keys that other nodes can serve."""
+        """Check this node's access to the Raft groups, and return "ok" or the reason for a failure.
+
+        The check fails if there are keys that other nodes can serve, but this node cannot.
+        """
         ...
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint: ...
@@ -52,5 +55,5 @@ class Operations(Protocol):
         ...
 
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
-        """Find another node whose history has the changes after the entry at ``index``."""
+        """Find another node that still has the changes after the log index ``index``, for a watch that begins there."""
         ...

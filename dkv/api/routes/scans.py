@@ -41,7 +41,10 @@ PARAMETERS: Final = frozenset(
 COUNT_PARAMETERS: Final = frozenset({"prefix", "level", "freshness"})
 
 DELIMITER_CHARS_MAX: Final = 16
-"""The maximum length of a delimiter, such as "/" or "::". It leaves space for the longest key in a page's token."""
+"""The maximum length of a scan's delimiter, such as "/" or "::".
+
+The token for the next page contains both the delimiter and a key, and must have room for the longest key.
+"""
 
 DELETE_PARAMETERS: Final = frozenset({"prefix"})
 
@@ -60,9 +63,12 @@ class Item(msgspec.Struct, gc=False):
 
 
 class PageBody(msgspec.Struct, gc=False):
-    """One page of a scan. To get the next page, send ``next`` as the parameter ``token``. On the last page ``next`` is
-    null. The field ``token`` is a position at which a watch can begin. With a delimiter, keys that contain it after the
-    prefix are summarized in ``folders``.
+    """One page of a scan.
+
+    To get the next page, send the value of ``next`` as the query parameter ``token``. On the last page ``next`` is
+    null. The reply's field ``token`` has a different purpose: it is a position from which a watch can begin.
+
+    If the scan has a delimiter, keys that contain the delimiter after the prefix are grouped into ``folders``.
     """
 
     items: list[Item]
@@ -222,5 +228,8 @@ def _bytes_item(key: str, value: bytes, row: Row, time_ms: int) -> Item:
 
 
 def _ttl_s(expires_ms: int, time_ms: int) -> float:
-    """The time to live that a page shows. It is never 0, because the key has not expired by the log's clock."""
+    """Return a scanned key's remaining time to live, in seconds.
+
+    The result is never 0, because a key that the scan has found has not expired yet according to the Raft log's clock.
+    """
     return (expires_ms - time_ms) / 1000 if expires_ms > time_ms else 0.001

@@ -1,4 +1,7 @@
-"""The routes ``/v1/shards``: show where slots and replicas are, set their numbers, and move them by hand."""
+"""The routes ``/v1/shards``, which show and change how hash slots and replicas are spread over the cluster.
+
+They also set the numbers of Raft groups and replicas.
+"""
 
 from __future__ import annotations
 

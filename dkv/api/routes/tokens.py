@@ -28,8 +28,9 @@ PATH: Final = "/v1/tokens"
 
 TOKENS_MAX: Final = 10_000
 BODY_BYTES_MAX: Final = 16 * 1024
-"""``TOKENS_MAX`` and ``BODY_BYTES_MAX`` are low because every node decodes all tokens again when one changes, and
-serves nothing meanwhile.
+"""The limits for the number of access tokens, and for the size of a request that defines one.
+
+Both are low because every node decodes all tokens again when one changes, and serves nothing meanwhile.
 """
 
 _logger = logging.getLogger("dkv.api")

@@ -60,7 +60,7 @@ EXAMPLE: Final = (
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """A read-only transaction goes through the Raft log if the values of its keys are larger than this in total.
 
-Served as a read, it would have all values in memory at once. Applied from the log, it compares one value at a time, and
+That saves memory. An ordinary read would load all values at once. The state machine compares one value at a time, and
 reads only the keys of the branch that runs.
 """
 
@@ -127,7 +127,10 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
 
 
 def _strings_in(asked: TxnBody) -> int:
-    """Return the minimum number of strings, field names included, that the JSON of this transaction can have."""
+    """Return a lower bound for the number of JSON strings, field names included, in the body of this transaction.
+
+    ``refuse_repeated_fields`` uses it to rule out duplicate fields cheaply.
+    """
     count = strings_in(asked.then) + strings_in(asked.otherwise or ()) + 2 * (asked.id is not None)
     count += bool(asked.then) + bool(asked.compare) + (asked.otherwise is not None)
     for each in asked.compare:

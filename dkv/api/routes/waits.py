@@ -30,7 +30,10 @@ WAIT_S: Final = 30.0
 """The default timeout, which is below the 60 s after which proxies commonly give up."""
 
 WAIT_S_MAX: Final = 3600.0
-"""The longest wait for a key. A client whose machine has died goes unnoticed, and counts as waiting until then."""
+"""The maximum time that a request may wait for a key.
+
+There is a limit because the node does not notice if a client's machine dies, and keeps its wait open until the end.
+"""
 
 LAST_READ_S: Final = 0.25
 """A wait ends this much before the request's ``X-DKV-Timeout``, which leaves time to read the key once more."""

@@ -1,10 +1,13 @@
 """``GET /v1/watch``: streams changes as Server-Sent Events.
 
-A connection that begins a watch never returns to the HTTP server. It becomes a ``Stream``, which has no task
-and no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes,
-and when. A *place* is a position in the history of changes, and a watch's *token* is a place encoded for the client.
+Once a watch begins, its connection leaves the HTTP server for good and becomes a ``Stream``. A stream has no task and
+no queue, and does not count as a request in flight. ``dkv.watch.watchers`` decides which stream gets which changes, and
+when.
 
-Invariant: a node that ends a stream says why, and it ends all streams when it may be missing changes.
+A *place* is a position in the history of changes. A watch's *token* is such a position, encoded for the client.
+
+Invariants: when a node ends a stream, it tells the client why. If a node may have missed changes, it ends all its
+streams.
 """
 
 from __future__ import annotations
@@ -64,10 +67,10 @@ _MARKED_CONTENT: Final = f"{_CONTENT}{MORE_HEADER}: 1\r\n"
 
 
 class Caller(NamedTuple):
-    """The properties of a watch's request that its stream still needs.
+    """The details of a watch's HTTP request that are kept for as long as its stream runs.
 
-    One of them is whether the reply may be chunked. Without chunks, the ``requests`` library delivers no events until
-    its buffer is full.
+    ``takes_chunks`` says that the client accepts chunked transfer encoding. That matters because, without chunks, the
+    ``requests`` library delivers no events until its buffer is full.
     """
 
     authorization: str
@@ -207,10 +210,10 @@ class Streams:
         caller: Caller,
         transport: asyncio.Transport,
     ) -> None:
-        """Like ``begin``, but ``relay`` fetches the first changes from another node.
+        """Like ``begin``, for a watch that starts before the oldest change that this node still has.
 
-        Once this node's own history has all remaining changes, ``locate`` turns the last relayed token into the
-        position from which to continue.
+        ``relay`` fetches the older changes from another node. When the client has caught up, ``locate`` converts the
+        token of the last relayed event into a position in this node's history. The watch continues locally from there.
         """
         if (stream := self._take(plan, caller, transport)) is not None:
             self._relayed[stream] = asyncio.create_task(self._relay(stream, feed, relay, locate)), asyncio.Event()
@@ -351,8 +354,10 @@ class Streams:
             self._timer = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
     def _send_away(self, stream: Stream, why: DkvError) -> None:
-        """End one stream with the error ``why`` and the position to resume from. A local stream ends in its
-        next turn.
+        """End one watch with the error ``why``, so that its client resumes at another node.
+
+        A relayed watch ends at once. A local watch ends the next time it is scheduled to write, and is sent the
+        position from which to resume.
         """
         if stream in self._relayed:
             self._relayed[stream][0].cancel()
@@ -417,10 +422,10 @@ class WatchRoutes:
         return Resource(WATCH_TARGET, {"GET": self._get}, need=Need.TOKEN)
 
     def begin(self, exchange: Exchange, plan: WatchPlan, ticket: Ticket) -> None:
-        """Find the position in the history at which a watch begins.
+        """Find the position in the history of changes at which a watch begins.
 
-        The callback ``ticket`` gets the position, possibly before this method returns. It is to be passed to
-        ``respond``.
+        The position is delivered to the callback ``ticket``, possibly before this method returns. Pass it to
+        ``respond`` to start the stream.
         """
         self.streams.check_room()
         self.ready_feed().begin(plan.token, plan.prefix, ticket, deadline=exchange.deadline(self._timeout_s))
@@ -454,9 +459,11 @@ class WatchRoutes:
         return self.respond(exchange, plan, place)
 
     async def _elsewhere(self, exchange: Exchange, plan: WatchPlan, error: Compacted) -> Response:
-        """Redirect or relay the watch to a node whose history of group 1 goes back far enough, or else raise ``error``.
+        """Redirect or relay a watch to a node that still has the old changes that it asks for. If none does, raise
+        ``error``.
 
-        Other groups need no redirect, because the feed fetches their older changes itself.
+        This is done only for the changes of Raft group 1. For other groups, this node's ``Feed`` fetches older changes
+        itself.
         """
         feed = self.ready_feed()
         if feed.keeps(plan.token):

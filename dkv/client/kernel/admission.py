@@ -4,9 +4,11 @@ Without a limit, the calls of a large burst would all compete for the cluster, a
 sorted into queues. Each Raft group has one queue for single writes, one for each read level, one for large calls and
 one for all others. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
-Invariant: calls wait only while all ``limit`` places of their queue are taken. A place is taken by a call in progress,
-or is *set aside* (kept unused) while the event loop is overloaded. A call that has waited for so long that it would
-probably time out is passed over in favour of a newer call, and gets ``Timeout`` when its time is over.
+A queue has ``limit`` *places*, and each call in progress takes one. While the event loop is overloaded, some places are
+*set aside* (kept unused) to lower the concurrency. Invariant: calls wait only while no place is free.
+
+If a call has waited for so long that it would probably time out, a newer call is admitted in its place. The skipped
+call gets ``Timeout`` when its time is over.
 """
 
 from __future__ import annotations
@@ -18,52 +20,61 @@ from typing import Final
 from dkv.errors import Outcome, Timeout
 
 SHARED_CALLS_MAX: Final = 1024
-"""How many single writes or gets, which can be pipelined on one connection, a queue admits at once.
+"""The maximum number of calls in progress for a queue of single writes or of gets.
 
-The number equals one full pipeline, and the number of requests that a node accepts at once.
+Such calls can be pipelined on one connection. The number equals one full pipeline, and also the number of requests that
+a node accepts at once.
 """
 
 OTHER_CALLS_MAX: Final = 512
-"""The limit of the queue for batches and transactions, which each need a connection of their own. It leaves half of the
-client's connections free for other calls.
+"""The maximum number of batches and transactions in progress for one Raft group.
+
+Each of them needs its own connection. The limit leaves half of the client's connections free for other calls.
 """
 
 LARGE: Final = "large"
 LARGE_BYTES: Final = 64 * 1024
 LARGE_CALLS_MAX: Final = 8
-"""The queue for calls with a body above ``LARGE_BYTES``, and how many of them it admits at once.
+"""Calls with a body above ``LARGE_BYTES`` have their own queue, which admits ``LARGE_CALLS_MAX`` at once.
 
 A node serves about two large calls at a time, so further calls would only wait at the node. Waiting in the client is
-better, because a call that times out here is certainly not applied.
+better, because a call that times out there is certainly not applied.
 """
 
 UNBUILT: Final = "unbuilt"
 LARGE_COMMANDS: Final = 500
-"""``UNBUILT`` names the queue in which large calls wait before ``AsyncClient`` builds their requests.
+"""A batch with more than ``LARGE_COMMANDS`` commands counts as a large call.
 
-It takes large sets, and batches of more than ``LARGE_COMMANDS`` commands.
+``AsyncClient`` makes such batches, and large sets, wait for admission before it even builds their requests. ``UNBUILT``
+is the name of the queue in which they wait.
 """
 
 TIME_LEFT_SHARE_MIN: Final = 0.125
-"""A call with less than this fraction of its timeout left is not admitted, as its outcome would likely be unknown."""
+"""A queued call is no longer started once less than this fraction of its timeout is left.
+
+It would probably time out in flight, and so end with an unknown outcome.
+"""
 
 TIME_LEFT_FACTOR: Final = 3.0
-"""A waiting call has enough time if it has this many times the usual duration of a call left. The margin is needed
-because a call's first attempt gets only half of the remaining time.
+"""The oldest queued call goes first only if its remaining time is this many times a call's usual duration.
+
+Otherwise the newest call goes first. The margin is needed because a call's first attempt gets only half of the
+remaining time.
 """
 
 LARGE_TIME_LEFT_FACTOR: Final = 2.0
-"""A large call is admitted only if it has this many times the usual duration left, or half of its timeout.
+"""A queued large call is started only if its remaining time is this many times a large call's usual duration.
 
-A large call takes long even in a healthy cluster, whereas small calls are fast again as soon as a stall is over.
+Half of the call's timeout is always enough, though. Small calls have no such rule, because they are fast again as soon
+as a stall is over. A large call takes long even in a healthy cluster.
 """
 
 OVERLOADED_SHARE: Final = 0.25
 OVERLOADED_CALLS_MIN: Final = 128
-"""An event loop is *overloaded* if it was blocked for the fraction ``OVERLOADED_SHARE`` of a call's timeout.
+"""When the client's event loop is overloaded, a queue lowers its concurrency, down to ``OVERLOADED_CALLS_MIN``.
 
-Such a loop may be too slow to finish a full queue's calls in time. So fewer calls are admitted, down to
-``OVERLOADED_CALLS_MIN``, which is an eighth of a pipeline.
+The loop counts as overloaded if it was blocked for the fraction ``OVERLOADED_SHARE`` of a call's timeout. It may then
+be too slow to finish the normal number of concurrent calls in time. The minimum is an eighth of a full pipeline.
 """
 
 
@@ -80,7 +91,7 @@ class Ticket:
         self.is_admitted = False
 
     def restart(self, now: float) -> None:
-        """Count the timeout from ``now``, but give the call no more than twice its timeout in all."""
+        """Restart the call's timeout at ``now``. The deadline moves by at most the length of one timeout."""
         self.deadline = min(now, self.deadline) + self.timeout_s
 
     def has_chance(self, now: float, needed_s: float = 0.0) -> bool:
@@ -98,8 +109,9 @@ class Queue:
         self.waiting: deque[Ticket] = deque()
         self._usual_s = 0.0
         self._set_aside = 0
-        """How many of the places in ``in_progress`` have no call, because they are kept unused while the loop is
-        overloaded.
+        """By how many calls the queue's concurrency is lowered at present, because the event loop is overloaded.
+
+        This number is included in ``in_progress``, as if that many extra calls were running.
         """
 
     def enter(self) -> bool:
@@ -110,14 +122,17 @@ class Queue:
         return True
 
     def record(self, took_s: float) -> None:
-        """Add the duration of a call that had to wait, from its admission to its end, to the moving average."""
+        """Update the moving average of how long a call takes.
+
+        ``took_s`` is the time from a queued call's admission to its end.
+        """
         self._usual_s += (took_s - self._usual_s) / 16
 
     def leave(self, now: float, *, is_overloaded: bool = False) -> None:
-        """End an admitted call, and give its place to a waiting call.
+        """Record that an admitted call has ended, and admit a waiting call in its place.
 
-        If the event loop ``is_overloaded``, the place is kept unused instead, which lowers the concurrency. Otherwise
-        one place that was kept unused earlier is put back into use too.
+        If the event loop ``is_overloaded``, no call is admitted, which lowers the concurrency by one. If it is not
+        overloaded and the concurrency was lowered earlier, one additional call is admitted.
         """
         if is_overloaded and self.limit - self._set_aside > OVERLOADED_CALLS_MIN:
             self._set_aside += 1
@@ -131,9 +146,9 @@ class Queue:
             self._set_aside = 0
 
     def _pass_on(self, now: float) -> None:
-        """Admit the oldest waiting call if it has enough time left, or else the newest waiting call.
+        """Admit one waiting call: the oldest if it has enough time left, and otherwise the newest.
 
-        The other calls keep their positions, since the cluster may have been slow only for a moment.
+        A call that is skipped stays in the queue, since the cluster may have been slow only for a moment.
         """
         waiting = self.waiting
         while waiting:

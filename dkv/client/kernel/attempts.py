@@ -1,13 +1,13 @@
 """Tracks the attempts of one call, and decides whether another attempt may begin. Does no I/O.
 
-An *attempt* is one request of the call. It is *in doubt* if it may have been applied. An unanswered attempt of a
-mutation counts as in doubt. Invariants:
+An *attempt* is one request of the call. It is *in doubt* if it may have been applied, as is any unanswered attempt of a
+write. Invariants:
 
-- A call with an attempt in doubt never ends as ``not_applied``, unless the cluster's state machine gave that result for
-  the call's idempotency id.
+- If an attempt is in doubt, the call does not end with the outcome ``not_applied``. The one exception is that the
+  cluster's state machine has given this result for the call's idempotency id.
 - If every attempt was refused, the call ends with the last refusal.
-- No attempt is begun if there is hardly time for an answer before the deadline, or if the cluster may by then have
-  forgotten the idempotency id of an attempt in doubt.
+- No attempt is begun if there is hardly time for an answer before the deadline.
+- If an attempt is in doubt, no retry is begun so late that the cluster may have forgotten its idempotency id.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.errors import DkvError, Outcome, Timeout, Unreachable
 
 LAST_ATTEMPT_S: Final = 0.15
-"""No retry is begun with less time left than this. Its answer would come too late, and turn a definite refusal into an
-unknown outcome. It is about fifty times a node's usual latency, to allow for busy machines.
+"""A call is not retried if it has less time left than this.
+
+Such a retry would probably time out, and so turn a definite refusal into an unknown outcome. The time is about fifty
+times a node's usual latency, to allow for busy machines.
 """
 
 LARGE_ATTEMPT_S: Final = 0.5
@@ -37,9 +39,10 @@ Nodes keep idempotency ids for ten minutes at most, and a request may reach them
 
 
 class Attempt:
-    """One request of a call.
+    """One request of a call. A call makes several attempts if it is retried or hedged.
 
-    It counts as late at the age ``late_s``. ``elections`` is the value of ``Nodes.elections`` when it was sent.
+    If the request is unanswered after ``late_s`` seconds, it counts as late and may be hedged. ``elections`` is the
+    number of elections that the client had seen when it sent the request.
     """
 
     def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
@@ -56,21 +59,24 @@ class Attempt:
         self.is_forwarded = False
         """Whether this attempt asks its node to forward it, because the client cannot reach the leader."""
         self.stays_open = False
-        """Whether this attempt's timeout is the call's whole remaining time, instead of the usual half (see
-        ``hedging``).
+        """Whether this attempt may use all of the call's remaining time.
+
+        Usually an attempt times out after half of that time, which leaves the rest for retries (see ``hedging``).
         """
 
     def is_past_half_time(self, now: float) -> bool:
-        """Whether the attempt has the call's whole remaining time as its timeout, and has used half of that time.
+        """Whether this attempt is still open at a point where an ordinary attempt would have timed out.
 
-        The time that the call asks to wait for a key or a lock is not counted.
+        An ordinary attempt gets half of the call's remaining time, but one with ``stays_open`` gets all of it. Time
+        that the call asks to spend waiting for a key or a lock is not counted.
         """
         age_s = now - self.sent_at - self.blocked_s
         return self.stays_open and age_s >= (self.send.timeout_s + self.call.wait_s) / 2
 
     def was_missed_by_client(self, failed: Failed) -> bool:
-        """Whether the attempt timed out while the client's own event loop was blocked for at least half of
-        the timeout.
+        """Whether the attempt's timeout is the client's own fault, and not the node's.
+
+        That is assumed if the client's event loop was blocked for at least half of the timeout.
         """
         allowed_s = self.send.connect_timeout_s if failed.failure is Failure.NOT_SENT else self.send.timeout_s
         return failed.reason == TIMED_OUT and self.blocked_s >= allowed_s / 2
@@ -139,8 +145,10 @@ class Attempts:
         self.end_while_remembered(attempt)
 
     def end_while_remembered(self, attempt: Attempt) -> None:
-        """Shorten the call's deadline, so that no retry begins after the cluster may have forgotten this
-        attempt's id.
+        """Shorten the call's deadline, so that it is not retried after the cluster may have forgotten its idempotency
+        id.
+
+        The cluster's retention time is counted from when ``attempt`` was sent.
         """
         self.deadline = min(self.deadline, attempt.sent_at + IDS_KEPT_S)
 
@@ -182,9 +190,10 @@ class Attempts:
 
 
 def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:
-    """Turn a failed exchange into an error.
+    """Convert a request that ended without a reply into a ``DkvError``.
 
-    ``earlier_refusal`` says why an earlier attempt was refused, which is often more useful than the last one's timeout.
+    ``earlier_refusal`` is added to the message. It says why an earlier attempt of the call was refused, which is often
+    more useful than the fact that the last attempt timed out.
     """
     if failed.is_local:
         return Unreachable(

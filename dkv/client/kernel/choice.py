@@ -23,10 +23,10 @@ One redirect is normal, two happen in an election, and more indicate a loop.
 """
 
 CHANGE_EXCLUSION_S_MIN: Final = 0.02
-"""The minimum time for which a node is avoided after an error caused by a change of leader (``is_of_change``).
+"""The minimum time for which the client avoids a node that refused a call because the leader is changing.
 
-It is about the duration of one leadership transfer. The node cannot know how long a change takes, so its
-``Retry-After`` is only a guess, and the call retries sooner.
+It is about the duration of one leadership transfer. The client retries sooner than the node's ``Retry-After`` asks,
+because the node can only guess how long the change will take.
 """
 
 _RENEWAL: Final = Kind.RENEWAL
@@ -48,15 +48,17 @@ class NodeChoice:
         self.hops = 0
         """The redirects followed since the last pause."""
         self._is_get = call.f == "get" and not call.at_leader
-        """Whether the call is a get that any node can serve. Such gets take similar times, so they measure a node's
-        latency.
+        """Whether the call is a get that any node can serve.
+
+        Only such calls are used to measure a node's latency, because they all take about the same time.
         """
         self._may_be_invited = self._is_get and call.queue == "linearizable"
         self._is_long = call.wait_s > 0
         self._kind = Kind.LARGE if len(call.request.body) > LARGE_BYTES and call.kind is not _RENEWAL else call.kind
         self.copy_interval_s = 0.0
-        """The interval at which a renewal is resent if it may be going through a load balancer (``hedging``), or else
-        0.
+        """The interval at which this call is resent while it is unanswered, or 0 if it is not resent in this way.
+
+        It is set only for a renewal that may be going through a load balancer (see ``hedging``).
         """
         self._latency: CallLatency | None = None
         self._failed: list[str] = []
@@ -91,8 +93,10 @@ class NodeChoice:
         )
 
     def _unsound(self, failed: list[str]) -> list[str]:
-        """Return the ``failed`` nodes plus those that have recently failed other calls, unless that would cover all
-        nodes.
+        """Return the nodes that this call should avoid.
+
+        These are the nodes in ``failed``, plus those at which other calls have recently failed. If that would leave no
+        node, only ``failed`` is returned.
         """
         both = failed + [node for node in self._nodes.suspects() if node not in failed]
         return both if len(both) < len(self._nodes) else failed
@@ -103,8 +107,8 @@ class NodeChoice:
     def redirected(self, attempt: Attempt, error: DkvError, unanswered: list[Attempt], now: float) -> str | None:
         """Return the node to ask after a redirect, or None if the redirect seems out of date.
 
-        If the client cannot reach the leader, the result is the node that sent the redirect. That node is then asked to
-        forward the call.
+        Normally that is the leader which the redirect names. But if the client cannot reach that leader, it asks the
+        redirecting node again, this time to forward the call.
         """
         nodes = self._nodes
         node = attempt.node
@@ -160,7 +164,11 @@ class NodeChoice:
         return node
 
     def for_overdue(self, attempts: Attempts, now: float) -> str | None:
-        """Return the address for another request if the call's ``hedge_s`` has passed, or None to keep waiting."""
+        """Return the address to which to resend a call that is unanswered after its ``hedge_s``, or None to keep
+        waiting.
+
+        This is done only behind a load balancer, which may have passed the request to a frozen node.
+        """
         newest = attempts.newest
         if newest is None or self._nodes.is_direct:
             return None
@@ -201,17 +209,20 @@ class NodeChoice:
             self._probes.miss(node, now)
 
     def _overtaken(self, attempt: Attempt, by_node: str, now: float) -> None:
-        """Mark a node as suspect, because a later request of the call was answered before the node's own.
+        """Mark the node of ``attempt`` as suspect, because a later attempt of the same call was answered first.
 
-        If the node's request has used half of its time, that also counts as a timeout of the node.
+        ``by_node`` is the node that answered. If ``attempt`` has been open for as long as a normal timeout, its node is
+        also treated as having timed out.
         """
         self._nodes.latencies.of_node(attempt.node).is_suspect = True
         if attempt.node != by_node and attempt.is_past_half_time(now):
             self.lost(attempt.node, now)
 
     def blame(self, node: str, rule: Rule, now: float) -> None:
-        """Make this call avoid ``node``. Other calls avoid the node only if they are within the reach of the
-        ``rule``.
+        """Record that ``node`` has failed this call, so that the call avoids it from now on.
+
+        ``rule`` is the rule for the node's error (see ``refusals``). It decides whether the client's other calls avoid
+        the node too.
         """
         is_wide = self._reach(rule) >= Reach.GROUP
         if is_wide:
@@ -228,7 +239,10 @@ class NodeChoice:
         return error.code == "BUSY" and self._at_leader and self._nodes.leader_of(self.slot) == node
 
     def exclude(self, node: str, error: DkvError, rule: Rule, call_age_s: float, now: float) -> float | None:
-        """Avoid a node that has refused, and return how long the call should pause if no other node is left."""
+        """Make the client avoid, for a while, a node that has refused a call with ``error``.
+
+        Returns how long the call should pause if it has no other node to try, or None if the error gives no such time.
+        """
         wait_s = error.retry_after_s
         exclusion_s = EXCLUSION_S if wait_s is None else wait_s
         if error.is_of_change and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
@@ -240,9 +254,10 @@ class NodeChoice:
         return wait_s
 
     def take_hint(self, node: str, error: DkvError) -> None:
-        """Remember the leader that a refusal names, if the client already knows that address.
+        """If a refusal names the current leader, remember that leader for later requests.
 
-        An unknown address is ignored, since it may be reachable only through a forwarding node.
+        The hint is ignored if the client does not know the leader's address yet, because the client may be unable to
+        reach that address directly.
         """
         hint = error.leader
         if error.is_of_change and hint is not None and hint.rest != node and hint.rest in self._nodes.known:
@@ -251,7 +266,7 @@ class NodeChoice:
     # Latencies
 
     def late_s(self, call: Call[Any], node: str, group: int, *, may_overlap: bool) -> float:
-        """Return the age at which an attempt that begins now at ``node`` counts as late."""
+        """Return after how many seconds an unanswered request to ``node`` counts as late, so that it may be hedged."""
         latencies = self._nodes.latencies
         if self._is_get:
             return latencies.of_node(node).late_s()
@@ -261,7 +276,10 @@ class NodeChoice:
         return math.inf if self._latency is None else self._latency.late_s()
 
     def plan_copies(self, late_s: float, timeout_s: float) -> None:
-        """Decide at which interval, if any, a renewal is resent. Called when its only open attempt begins."""
+        """Set ``copy_interval_s``, the interval at which an unanswered renewal is resent behind a load balancer.
+
+        Called when the renewal begins an attempt while it has no other attempt open.
+        """
         self.copy_interval_s = 0.0 if self._nodes.is_direct else hedging.copy_interval_s(late_s, timeout_s)
 
     def began(self, attempt: Attempt, *, may_be_copied: bool) -> None:
@@ -278,7 +296,10 @@ class NodeChoice:
             self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
 
     def served(self, attempt: Attempt, reply: Reply, unanswered: list[Attempt], now: float, *, is_newest: bool) -> None:
-        """Record that ``attempt`` has completed the call, before the older attempts in ``unanswered`` were answered."""
+        """Record that ``attempt`` has succeeded, and update what the client knows about the nodes.
+
+        ``unanswered`` has the call's older attempts that are still open.
+        """
         nodes = self._nodes
         if self._latency is not None:
             self._latency.record(now - attempt.sent_at, now)

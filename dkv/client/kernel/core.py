@@ -64,7 +64,7 @@ TABLE_TIMEOUT_S: Final = 0.25
 MARK_TIMEOUT_S: Final = 1.0
 """The timeout for fetching a fresh *mark*, the cluster timestamp that a write carries (see ``marks``).
 
-It equals the timeout for connecting. If the fetch fails, the write uses an old mark.
+The value is the same as the timeout for opening a connection. If the fetch fails, the write uses an old mark.
 """
 
 POLL_S_MIN: Final = 0.01
@@ -80,8 +80,10 @@ _NEVER: Final = math.inf
 
 
 class State(Enum):
-    """What a call is waiting for. It can have open attempts only while it awaits an answer or pauses between
-    retries.
+    """What a call is waiting for at present.
+
+    The call can have unanswered attempts only in the states ``AWAITING_ANSWER``, ``BACKING_OFF`` and
+    ``AWAITING_LEADER``.
     """
 
     FETCHING_TABLE = "a sharded cluster's routing table"
@@ -101,7 +103,10 @@ _RENEWAL: Final = Kind.RENEWAL
 _SHARDS: Final = slots.HEADER.lower()
 
 _SERVED: Final = frozenset({200, 404, 409})
-"""The HTTP statuses of replies that depend on a cluster's data. The first one binds the client to that cluster."""
+"""The HTTP statuses which show that a cluster has served a request from its data.
+
+After the first such reply, the client sticks to that cluster, and rejects replies from any other.
+"""
 
 
 class _Pause:
@@ -121,9 +126,9 @@ class _Pause:
         return self._left_s <= 0 or now >= self._ends_at
 
     def wait(self, now: float, wake_s: float) -> Wait:
-        """Return the next ``Wait`` step of the pause.
+        """Return the ``Wait`` step for the next part of this pause.
 
-        The length of each step is subtracted from the remaining time, so the pause ends even if the clock stops.
+        A pause may be split into several steps. Their lengths are added up, so the pause ends even if the clock stops.
         """
         seconds = max(0.0, min(self._left_s, self._ends_at - now))
         self._left_s = seconds - min(seconds, wake_s)
@@ -144,10 +149,12 @@ class _Encounter:
 
 
 class Operation(Generic[T]):
-    """The state machine of one call. Each method returns the next step, until Done or Raise.
+    """The state machine of one call. Each method returns the next step for the client, until ``Done`` or ``Raise``.
 
-    The client calls ``start``, then ``advance`` when a request ends, ``wake`` when a step's time is over, and ``close``
-    however the call ends. If ``only`` is given, no other node is asked, as for a node's own status. ``now`` and
+    The client first calls ``start``. It calls ``advance`` whenever a request ends, and ``wake`` when a step's time is
+    over. Finally it must call ``close``, no matter how the call has ended.
+
+    If the address ``only`` is given, no other node is asked, as when fetching one node's status. ``now`` and
     ``deadline`` are seconds on the same clock.
     """
 
@@ -204,8 +211,9 @@ class Operation(Generic[T]):
         return self._send_to_next(now)
 
     def advance(self, event: Event, now: float, of: Send | None = None) -> Step[T]:
-        """Return the next step after ``event``. The event is the outcome of the request ``of``, by default the latest
-        one.
+        """Process ``event``, the reply or failure of a request, and return the next step.
+
+        The argument ``of`` says which request has ended. By default it is the latest one.
         """
         if event is None:
             return self._resume(now)
@@ -225,8 +233,10 @@ class Operation(Generic[T]):
         return self._on_mark(event, now)
 
     def wake(self, now: float) -> Step[T]:
-        """Return the next step after the previous step's ``wake_s`` or ``seconds`` have passed with no
-        request ending.
+        """Return the next step after a timer has fired.
+
+        The client calls this when the previous step's ``wake_s`` or ``seconds`` have passed, and no request has ended
+        meanwhile.
         """
         if self._is_pausing():
             awaits_leader = self.state is State.AWAITING_LEADER
@@ -274,7 +284,7 @@ class Operation(Generic[T]):
         return self._ask_for_headers(node, left_s)
 
     def _ask_for_headers(self, node: str, left_s: float) -> Send:
-        """Return a request without any effect, which is sent only to get the reply's ``X-DKV-Mark`` and
+        """Return a harmless request whose only purpose is to get the reply headers ``X-DKV-Mark`` and
         ``X-DKV-Cluster``.
         """
         headers = foreign_nodes.credentials_of(self._call.request) | LAST_ON_CONNECTION
@@ -457,8 +467,8 @@ class Operation(Generic[T]):
         return self._on_refusal(attempt, refusal, now) if settled is None else self._done(attempt, settled, reply, now)
 
     def _change_token(self, attempt: Attempt, error: DkvError) -> bool:
-        """After the access token was refused, let the client look for a newer one. Return whether the call retries with
-        it.
+        """After a node has refused the access token, try to get a newer token. Return whether the call should be
+        retried.
         """
         credentials = None if self._new_credentials is None else self._new_credentials(attempt.send.request.headers)
         if credentials is None or self._call.token is not None:
@@ -495,7 +505,9 @@ class Operation(Generic[T]):
         return self._mark is not None and self._mark.is_earliest()
 
     def _renew_mark(self, attempt: Attempt, error: DkvError, now: float) -> bool:
-        """Replace the call's expired mark (``marks``) by the one in the refusal, if that is safe. Return whether it was
+        """After ``MarkExpired``, give the write the new *mark* (cluster timestamp) that the error contains.
+
+        This is done only if the write cannot then be applied twice (see ``marks``). Returns whether the mark was
         replaced.
         """
         mark = self._mark
@@ -528,7 +540,10 @@ class Operation(Generic[T]):
         return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
 
     def _on_missed(self, attempt: Attempt, failed: Failed, now: float) -> Step[T]:
-        """Continue after a timeout that was caused by the client being blocked, and not by the node."""
+        """Return the next step after a request has timed out because the client's own event loop was blocked.
+
+        The node is not blamed for such a timeout.
+        """
         self._attempts.note_missed(attempt)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt(attempt)
@@ -570,9 +585,10 @@ class Operation(Generic[T]):
         return self._on_wipe_check(reply, now)
 
     def _on_wipe_check(self, event: Reply | Failed, now: float) -> Step[T]:
-        """Record one address's answer in the check whether the client's cluster was wiped, and query the next address.
+        """Handle one reply in the check whether the client's cluster was wiped and created anew.
 
-        The check ends as soon as a wipe is either confirmed or ruled out.
+        The check queries the known addresses one by one. This method queries the next address, unless a wipe is now
+        confirmed or ruled out.
         """
         met = self._encounter
         left_s = self._attempts.deadline - now
@@ -631,8 +647,9 @@ class Operation(Generic[T]):
         return self._retry_at(other, now)
 
     def _retry_at(self, node: str, now: float) -> Step[T]:
-        """Send the call to ``node``, or keep waiting instead, for example if an earlier request to that node is
-        unanswered.
+        """Return the step that retries the call at ``node``, or a step that keeps waiting if a retry is pointless.
+
+        For example, it is pointless if an earlier request of the call to that node is still unanswered.
         """
         if self._has_moved_on() or len(self.unanswered) >= hedging.OPEN_MAX:
             return self._wait(now)
@@ -642,7 +659,10 @@ class Operation(Generic[T]):
         return self._send(node, now)
 
     def _has_moved_on(self) -> bool:
-        """Whether the call has already moved on from the attempt that just ended, to a later attempt or a pause."""
+        """Whether the call already has a newer attempt open, or is pausing before a retry.
+
+        If so, the failure of an older attempt needs no further retry.
+        """
         return self._is_pausing() or self._attempts.is_newest_open()
 
     # Waiting
@@ -651,10 +671,10 @@ class Operation(Generic[T]):
         return self.state is State.BACKING_OFF or self.state is State.AWAITING_LEADER
 
     def _begin_pause(self, now: float, retry_after_s: float | None, *, awaits_leader: bool = False) -> Step[T]:
-        """Pause for a random backoff (full jitter), or for ``retry_after_s`` if that is longer.
+        """Pause before a retry, for a random backoff (full jitter) or for ``retry_after_s``, whichever is longer.
 
-        Time is reserved for a last attempt, and a call that would have to wait longer ends. With ``awaits_leader``, the
-        pause ends as soon as the client learns of a new leader.
+        The pause must leave time for one last attempt before the deadline. If that is impossible, the call fails now.
+        With ``awaits_leader``, the pause ends as soon as the client learns of a new leader.
         """
         if self._has_moved_on():
             return self._wait(now)
@@ -684,7 +704,11 @@ class Operation(Generic[T]):
         return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
 
     def _resume(self, now: float) -> Step[T]:
-        """Continue after a pause, or after waiting for another call to fetch a mark (see ``marks``)."""
+        """Send the call's next attempt after a wait.
+
+        The wait was either a pause between retries, or a wait for another call to fetch a cluster timestamp (see
+        ``marks``).
+        """
         self.state = _AWAITING_ANSWER
         self._choice.hops = 0
         if self._mark is not None:

@@ -21,10 +21,10 @@ from dkv.errors import Busy, WrongCluster
 from dkv.protocol import cluster_header
 
 PING_PATH: Final = "/?ping"
-"""The path of the ping, by which the client learns which cluster a new connection leads to.
+"""The path of a harmless request by which the client learns which cluster a new connection leads to.
 
-Nodes before 0.9 refuse the request, but their reply still names their cluster. Unlike ``/livez``, this path keeps the
-connection in the node's fast HTTP handler.
+Nodes before 0.9 refuse the request, but their reply still names their cluster. ``/livez`` is not used, because it would
+move the connection to the node's slower HTTP handler.
 """
 
 HEADER: Final = cluster_header.HEADER.lower()
@@ -39,7 +39,10 @@ def label_in(headers: Mapping[str, str]) -> str:
 
 
 def may_carry(send: Send, headers: Mapping[str, str]) -> bool:
-    """Whether the request may be sent on a connection, judging by the cluster in the ``headers`` of its last reply."""
+    """Whether the request ``send`` may use a connection, because the connection leads to the right cluster.
+
+    ``headers`` are those of the last reply on that connection, which name the node's cluster.
+    """
     if not send.cluster or headers.get(HEADER) == send.cluster:
         return True
     label = label_in(headers)
@@ -55,9 +58,10 @@ def ping(send: Send) -> Request:
 
 
 def after_ping(send: Send, outcome: Reply | Failed) -> Reply | Failed | None:
-    """Decide from a ping's ``outcome`` whether the request ``send`` may be sent on the same connection.
+    """Check the reply to a ping, which was sent to find out whether a new connection leads to the right cluster.
 
-    Return None if it may. Otherwise return the outcome to report for the unsent request.
+    Return None if the real request ``send`` may now be sent on that connection. Otherwise return the reply or failure
+    to report for that request, which stays unsent.
     """
     if isinstance(outcome, Failed):
         return Failed(Failure.NOT_SENT, outcome.reason)

@@ -30,34 +30,38 @@ from dkv.client.requests.calls import Call, Kind
 OPEN_MAX: Final = 4
 """How many requests of one call may be open at once.
 
-That allows one to a forwarding node, one to the old leader, and one to the winner of each of two elections.
+Four are enough for a call that outlasts two elections: one request to a forwarding node, one to the old leader, and one
+to each of the two new leaders.
 """
 
 STALLED_S_MIN: Final = 0.2
 STALLED_FACTOR: Final = 4.0
-"""The time without any answered get after which a node counts as *stalled*.
+"""A node counts as *stalled* if it has answered no get for an unusually long time.
 
-It is ``STALLED_FACTOR`` times the age at which a request counts as late, and at least ``STALLED_S_MIN``. A checkpoint
-or a garbage collection stops a healthy node for less than that.
+That time is ``STALLED_FACTOR`` times the threshold at which a request counts as late, and at least ``STALLED_S_MIN``. A
+checkpoint or a garbage collection stops a healthy node for less than that.
 """
 
 POLL_RETRY_S: Final = 0.5
-"""The time that a second node gets to answer when the first node's answer to a long poll is overdue."""
+"""The time that is allowed for retrying a long poll at a second node, when the first node's answer is overdue."""
 
 COPY_INTERVAL_S: Final = 0.2
 COPIES_MIN: Final = 8
-"""``COPY_INTERVAL_S`` is the interval at which an unanswered renewal is resent behind a load balancer.
+"""Behind a load balancer, an unanswered renewal is resent every ``COPY_INTERVAL_S``, to reach another node.
 
-The interval is longer if renewals usually take longer. It is shorter if fewer than ``COPIES_MIN`` copies would fit into
-the renewal's timeout.
+The interval is longer if renewals usually take longer. It is shortened so that at least ``COPIES_MIN`` such copies fit
+into the renewal's timeout.
 
-With one of three nodes frozen, a copy on a new connection gets through in four of nine cases, since the ping that
-precedes it must get through too. The default ``Retry`` allows 20 attempts, which take 4 s. The chance that all of them
-fail is 1 in 100,000.
+A copy on a new connection is preceded by a ping, and both must reach a working node. With one of three nodes frozen,
+that succeeds in four of nine cases. The default ``Retry`` allows 20 attempts, which take 4 s. The chance that all of
+them fail is 1 in 100,000.
 """
 
 COPY_TIMEOUT_INTERVALS: Final = 2.0
-"""The timeout of a resent renewal, in resend intervals. So at most two resent copies are open at a time."""
+"""The timeout of a resent renewal, as a multiple of the interval at which it is resent.
+
+So at most two resent copies are open at a time.
+"""
 
 COPIES_ON_OLD_CONNECTIONS: Final = 4
 """How many attempts of a renewal may reuse an idle connection.
@@ -70,14 +74,15 @@ _SNAPSHOT: Final = Kind.SNAPSHOT
 
 
 def copy_interval_s(late_s: float, timeout_s: float) -> float:
-    """Return the interval at which a renewal with this timeout is resent, given that it counts as late after
-    ``late_s``.
+    """Return the interval at which an unanswered renewal is resent behind a load balancer.
+
+    ``late_s`` is the time after which its answer counts as unusually late, and ``timeout_s`` is the renewal's timeout.
     """
     return min(max(late_s, min(COPY_INTERVAL_S, timeout_s / COPIES_MIN)), timeout_s / 2)
 
 
 def is_last_poll(call: Call[Any], left_s: float) -> bool:
-    """Whether ``call`` is a long poll with too little time left, beyond its wait, to make a second attempt."""
+    """Whether ``call`` is a long poll that cannot be retried, because its wait takes up nearly all of ``left_s``."""
     return call.wait_s > 0 and left_s < call.wait_s + 2 * POLL_RETRY_S
 
 
@@ -90,7 +95,10 @@ def may_overlap(call: Call[Any]) -> bool:
 
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:
-    """Return the node for another request, now that the last ``unanswered`` one is late; None to keep waiting."""
+    """Return the node to which to send a hedged request, or None to keep waiting.
+
+    Called when the call's newest request, the last in ``unanswered``, has become late.
+    """
     last = unanswered[-1]
     asked = [attempt.node for attempt in unanswered]
     if last.call.at_leader:

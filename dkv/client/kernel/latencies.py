@@ -1,9 +1,10 @@
-"""Tracks how fast each node answers one client, and the client's budget for extra requests. Does no I/O.
+"""Tracks how fast each node answers one client, and limits the client's extra requests. Does no I/O.
 
-There are two kinds of extra requests: the second request of a call whose first is *late* (``hedging``), and test
-requests to slow nodes (``probes``). Nodes are compared with each other and never with a fixed limit, so a cluster that
-is slow as a whole has no slow node. All of this is only a hint: a wrong measurement costs time or a request, and never
-causes a wrong answer.
+Extra requests come out of a small budget. There are two kinds: a second request for a call that is taking unusually
+long (``hedging``), and test requests to slow nodes (``probes``).
+
+A node counts as slow only in comparison with the other nodes. So if the whole cluster is slow, no node is singled out.
+All of this is only a hint: a wrong measurement costs time or a request, and never causes a wrong answer.
 """
 
 from __future__ import annotations
@@ -18,22 +19,28 @@ Healthy nodes differ by less: a follower's linearizable read takes about twice a
 """
 
 LATE_FACTOR: Final = 3.0
-"""A request is late after this many times the usual latency."""
+"""An unanswered request counts as late, and may be hedged, after this many times the usual latency."""
 
 READ_LATE_S_MIN: Final = 0.025
-"""The minimum age at which a get counts as late. Shorter delays are common on a busy machine, and with a second request
-after this time the get still ends within 50 ms.
+"""The minimum time after which an unanswered get counts as late, so that a second request may be sent.
+
+Shorter delays are common on a busy machine. With this value, a get that needs the second request still ends within 50
+ms.
 """
 
 CALL_LATE_S_MIN: Final = 0.05
-"""The minimum age at which other calls count as late. Most of them wait for an fsync, whose duration varies more."""
+"""The minimum time after which an unanswered call other than a get counts as late, and may be hedged.
+
+It is longer than for gets, because most of these calls wait for an fsync, whose duration varies more.
+"""
 
 FIRST_LATE_S: Final = 0.1
 """The age at which a request counts as late while no latency has been measured. It includes time to connect."""
 
 EXTRA_SHARE: Final = 0.008
-"""How much each call adds to the budget of extra requests. Even with the rare probes, a client then sends under 1.01
-requests per call.
+"""The number of extra requests (hedged requests and test reads) that a client earns with each call.
+
+Including its rare background probes, a client thus sends fewer than 1.01 requests per call.
 """
 
 EXTRA_BURST: Final = 10.0
@@ -57,15 +64,20 @@ class NodeLatency:
         self.usual_s = 0.0
         """The moving average of the latency; 0 until a get has been answered."""
         self.is_suspect = False
-        """Whether the node has served nothing since it last failed, refused a call, or lost the race against a hedged
-        request.
+        """Whether the node's latest result was bad: it failed, refused a call, or was beaten by a hedged request.
+
+        The flag is cleared when the node serves a request again.
         """
         self.measured_at: float = -math.inf
         self.open: dict[object, float] = {}
         """When each unanswered get was sent, the oldest first."""
 
     def expected_s(self, now: float) -> float:
-        """Estimate how long a get would take. The age of the oldest open get shows a stall before any times out."""
+        """Estimate how long a get would take at this node now.
+
+        The estimate is at least the age of the node's oldest unanswered get, so it reflects a stall before any get
+        times out.
+        """
         for sent_at in self.open.values():
             return max(self.usual_s, now - sent_at)
         return self.usual_s
@@ -79,7 +91,7 @@ class NodeLatency:
 
 
 class CallLatency:
-    """What a client has measured of one kind of call to one group, whichever node served it."""
+    """The latency that a client has measured for one kind of call to one Raft group, across all nodes."""
 
     def __init__(self) -> None:
         self.usual_s = 0.0
@@ -94,14 +106,16 @@ class CallLatency:
 
 
 class Latencies:
-    """The measurements and the budget that all operations of one client share."""
+    """One client's latency measurements, and its budget for extra (hedged) requests. All its calls share them."""
 
     def __init__(self) -> None:
         self._nodes: dict[str, NodeLatency] = {}
         self._calls: dict[tuple[int, str], CallLatency] = {}
         self._limit_s = 0.0
         self._limit_until: float = -math.inf
-        """The time until which ``_limit_s``, the latency limit that ``quickest`` last computed, may be reused."""
+        """The time until which the cached ``_limit_s`` is valid. That is the latency above which a node
+        counts as slow.
+        """
         self._extra: float = EXTRA_BURST
 
     def of_node(self, node: str) -> NodeLatency:
@@ -126,8 +140,9 @@ class Latencies:
         )
 
     def quickest(self, nodes: list[str], now: float) -> list[str]:
-        """Return those of ``nodes`` that are not slow and have not failed recently. If all have failed, only speed
-        counts.
+        """Return the nodes among ``nodes`` that are fast and have not failed recently.
+
+        If all of them have failed recently, failures are ignored and the fast ones are returned.
         """
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
@@ -142,7 +157,10 @@ class Latencies:
             self._extra += EXTRA_SHARE
 
     def spend(self, reserve: float = 0.0) -> bool:
-        """Take one extra request from the budget and return True, unless less than ``reserve`` would be left."""
+        """Try to pay for one extra (hedged or test) request from the budget, and return whether that succeeded.
+
+        It fails if fewer than ``reserve`` requests would be left in the budget afterwards.
+        """
         if self._extra < 1.0 + reserve:
             return False
         self._extra -= 1.0

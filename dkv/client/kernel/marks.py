@@ -15,8 +15,9 @@ from typing import Final
 from dkv.protocol import cluster_header, marks
 
 PATH: Final = "/livez"
-"""The route that a client requests to get an ``X-DKV-Mark``. Nodes of every version answer it at once, even without a
-leader.
+"""The route that a client requests just to get the cluster timestamp in the reply header ``X-DKV-Mark``.
+
+Nodes of every version answer it at once, even without a leader.
 """
 
 REST_S: Final = 30.0
@@ -27,15 +28,18 @@ is flooded with single writes. A client that writes every few seconds never has 
 """
 
 MARK_ASKS_MAX: Final = 3
-"""The maximum number of nodes that a write asks for a mark (a cluster timestamp), one after another.
+"""How many nodes a write tries, one after another, when it needs a fresh *mark* (a cluster timestamp).
 
-Each request gets an eighth of the time left, so two thirds of the call's time remain afterwards.
+Each try may use an eighth of the call's remaining time. So even if all fail, two thirds of the time are left for the
+write.
 """
 
 MARK_WAIT_S: Final = 0.002
 MARK_WAITS_MAX: Final = 6
-"""While one call fetches a mark, the client's other calls wait for it: ``MARK_WAIT_S`` at first, then twice as long, up
-to ``MARK_WAITS_MAX`` times (126 ms in all). Otherwise a thousand tasks starting together would each connect and ask.
+"""How a call waits while another call of the client fetches a *mark*, the cluster timestamp that writes carry.
+
+It first sleeps for ``MARK_WAIT_S``, and doubles the sleep each time, for at most ``MARK_WAITS_MAX`` sleeps (126 ms in
+all). Without this, a thousand tasks that start together would each open a connection to fetch a mark.
 """
 
 NEW_MARKS_MAX: Final = 3
@@ -45,9 +49,10 @@ A call needs several replacements if it spans Raft groups whose marks differ.
 """
 
 REACH_SHARE: Final = 0.8
-"""The fraction of the cluster's retention time for idempotency ids (``reach_s``) that a call may rely on.
+"""A safety factor on the time for which the cluster says it remembers idempotency ids (``reach_s``).
 
-Within that time the cluster has forgotten no attempt, even if the clocks of client and leader are each off by a tenth.
+A call assumes that its id is remembered only for this fraction of that time. That holds even if the clocks of the
+client and the leader each run 10 % too fast or too slow.
 """
 
 _MARK: Final = marks.HEADER.lower()
@@ -60,8 +65,9 @@ class Marks:
     def __init__(self) -> None:
         self.newest: int = marks.EARLIEST
         self.is_asked_for = False
-        """Whether some call has requested a new mark, and no reply has come yet. That call may have been cancelled
-        since.
+        """Whether some call is already fetching a new mark (cluster timestamp), so that other calls can wait for it.
+
+        The flag stays set if that call is cancelled before a reply comes.
         """
         self._text = self._cluster = ""
         self._fresh_until: float | None = None
@@ -88,19 +94,21 @@ class Marks:
         self._fresh_until = now + REST_S
 
     def served(self, now: float) -> None:
-        """Record a successful write. The next write then does not first fetch a mark, even if this reply had no
-        ``X-DKV-Mark``.
+        """Record a successful write, after which the client's mark (cluster timestamp) counts as fresh again.
+
+        So the next write does not first fetch a new mark, even if the reply to this write had no ``X-DKV-Mark``.
         """
         self._fresh_until = now + REST_S
 
 
 class CallMark:
-    """The mark (cluster timestamp) of one write, which all attempts of the write carry.
+    """The *mark* of one write: the cluster timestamp that all its attempts send along with the idempotency id.
 
-    Invariant: once an attempt was sent, the call gets another mark only if it is certain that no attempt was applied.
+    The mark lets the cluster refuse a retry whose id it may have forgotten. Invariant: once an attempt was sent, the
+    mark is replaced only if it is certain that no attempt was applied.
 
-    The mark ``EARLIEST`` is an exception. An attempt that carries it is protected against being applied twice only by
-    its idempotency id, not by the mark.
+    The invariant does not cover the placeholder ``EARLIEST``, which a client sends if it has no real mark. With that
+    value, only the idempotency id protects the write from being applied twice.
     """
 
     def __init__(self, client: Marks) -> None:
@@ -120,12 +128,12 @@ class CallMark:
             self._sent_at = sent_at
 
     def choose(self, node: str, now: float, *, may_be_applied: bool) -> bool:
-        """Adopt the client's newest mark, unless the call must keep the one that it has already sent.
+        """Choose the *mark* (cluster timestamp) for the write's next attempt.
 
         Returns False if a fresh mark should first be fetched from ``node``.
 
-        A cluster that uses marks applies no attempt that carries ``EARLIEST``, so that value is replaced even after it
-        was sent.
+        The first attempt takes the client's newest mark, and retries keep it. Only the placeholder ``EARLIEST`` may be
+        replaced after it was sent, because a cluster that uses marks applies no attempt that carries it.
         """
         if self._sent_at is not None and (may_be_applied or not self.is_earliest()):
             return True
@@ -135,7 +143,10 @@ class CallMark:
         return True
 
     def wait_s(self, left_s: float) -> float | None:
-        """Return how long to wait for the mark that another call is fetching, or None to fetch one."""
+        """Return how long to wait for another call that is already fetching a mark (cluster timestamp).
+
+        None means that this call should not wait, but fetch a mark itself.
+        """
         wait_s = MARK_WAIT_S * (1 << self._waits)
         if not self._client.is_asked_for or self._waits >= MARK_WAITS_MAX or wait_s >= left_s / 16:
             return None
@@ -143,15 +154,15 @@ class CallMark:
         return wait_s
 
     def renew(self, mark: int | None, reach_s: float, now: float) -> bool:
-        """Replace an expired mark with the ``mark`` from the refusal if that is safe, and return whether it was
-        replaced.
+        """After ``MarkExpired``, switch to the new cluster timestamp ``mark`` if that is safe. Return whether it was.
 
-        A mark expires if its client is idle while others write. The caller has checked that no attempt has an unknown
-        outcome. But a proxy may have sent an attempt twice, so the first attempt must also be so recent that the
-        cluster cannot have forgotten its id.
+        A mark expires if its client is idle while others write. A new mark is safe only if the write cannot then be
+        applied twice. The caller has checked that no attempt has an unknown outcome. But a proxy may have sent an
+        attempt twice, so the first attempt must also be recent enough that the cluster still remembers its idempotency
+        id. ``reach_s`` is how long the cluster remembers ids.
 
-        ``EARLIEST`` expires when the cluster is upgraded, and is replaced even if an attempt has an unknown outcome.
-        The same check of the attempt's age shows that its id is not forgotten.
+        The placeholder mark ``EARLIEST`` expires when the cluster is upgraded. It is replaced even if an attempt has an
+        unknown outcome, provided that the id is still remembered.
         """
         if self._sent_at is None or now - self._sent_at >= REACH_SHARE * reach_s:
             return False

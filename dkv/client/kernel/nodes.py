@@ -38,27 +38,33 @@ if TYPE_CHECKING:
     import random
 
 EXCLUSION_S = 1.0
-"""How long a failed node is avoided. An election usually takes less, so outdated redirects to a dead leader are not
-followed meanwhile.
+"""How long the client avoids a node that has failed.
+
+During this time it also ignores outdated redirects to that node, in case it is a dead leader. An election usually ends
+sooner.
 """
 
 UNREACHABLE_S: Final = 30.0
 """How long a node counts as unreachable after its latest failure.
 
-That covers the interval between two renewals of a one-minute lease, so that not every renewal waits for a timeout at
-that node.
+The time is longer than the interval between two renewals of a one-minute lease. Otherwise each renewal would try that
+node again, and wait for a timeout.
 """
 
 _Scope = tuple[int, str]
-"""The calls for which a node is excluded: a Raft group, and a ``Kind``. 0 means all groups, and "" all kinds."""
+"""Says which calls avoid a failed node: a pair of a Raft group and the name of a ``Kind`` of call.
+
+The group 0 means all groups, and the name "" means all kinds.
+"""
 
 _ALL: Final[_Scope] = (0, "")
 _ALL_LONG: Final[_Scope] = (0, "long requests")
 _ANY_KIND: Final = Kind.OTHER
 
 NODES_MAX = 64
-"""The maximum number of addresses, given and learnt. It is far above any sensible number of voters, and only keeps
-redirects from growing the list without end.
+"""The maximum number of node addresses that a client keeps, both configured and discovered.
+
+It is far above any sensible number of voters, and only keeps redirects from growing the list without end.
 """
 
 
@@ -128,7 +134,10 @@ class Nodes:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
         self.given = tuple(self._known)
         self.is_direct = False
-        """Whether the client uses the nodes' own advertised addresses, and so is not behind a load balancer."""
+        """Whether the client is known to connect to the nodes directly, rather than through a load balancer.
+
+        That is the case if it uses the addresses that the nodes advertise.
+        """
         self._term = -1
         """The highest Raft term for which a reply has named a leader; -1 until a cluster member has answered."""
         self._term_text = ""
@@ -153,7 +162,10 @@ class Nodes:
         self._inviter = ""
         self._invited_until = -math.inf
         self.cluster = ""
-        """The ``X-DKV-Cluster`` of the cluster that has served this client (``dkv.protocol.cluster_header``)."""
+        """The id of the cluster that has served this client, from the reply header ``X-DKV-Cluster``.
+
+        The client rejects nodes of any other cluster (see ``dkv.protocol.cluster_header``).
+        """
 
     def __len__(self) -> int:
         return len(self._known)
@@ -169,15 +181,24 @@ class Nodes:
         return self._term >= 0
 
     def slot(self, key: str | None) -> int | None:
-        """Return the slot of ``key`` for the other methods; None unless the cluster is known to be sharded."""
+        """Return the hash slot of ``key``, which the other methods take as their argument ``slot``.
+
+        Returns None unless the cluster is known to be sharded.
+        """
         return slot_of(key) if key is not None and self.routes.is_sharded else None
 
     def leader_of(self, slot: int | None) -> str | None:
-        """Return the leader for ``slot``. If that is unknown, return the leader of group 1, which relays the writes."""
+        """Return the address of the leader of the Raft group that owns the hash slot ``slot``.
+
+        If that leader is unknown, return the leader of group 1, which can forward writes to any group.
+        """
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
     def unreachable_leader(self, slot: int | None) -> str | None:
-        """Return the leader of ``slot`` if it is unreachable, so that another node should forward to it."""
+        """Return the leader for the hash slot ``slot`` if this client cannot reach it, and otherwise None.
+
+        Calls for such a leader should go to another node, which forwards them.
+        """
         if not self._unreachable_until:
             return None
         leader = self.leader_of(slot)
@@ -203,10 +224,11 @@ class Nodes:
         kind: Kind = _ANY_KIND,
         may_be_invited: bool = False,
     ) -> str:
-        """Choose the node to ask next. If all are excluded, choose the one whose exclusion ends first.
+        """Choose the node to ask next.
 
-        A node in ``avoid`` is chosen only if it is the leader or no other node is left. With ``any_speed``, nodes that
-        are slow or have recently failed can be chosen too.
+        Nodes that are temporarily excluded after a failure are skipped. If all are excluded, the one whose exclusion
+        ends first is chosen. A node in ``avoid`` is chosen only if it is the leader or no other node is left. With
+        ``any_speed``, nodes that are slow or have recently failed can be chosen too.
         """
         self.avoided = None
         if self._excluded_until and now >= self._all_free_at:
@@ -245,7 +267,10 @@ class Nodes:
         return now < self._invited_until and len(self.latencies.of_node(self._inviter).open) < invitations.REQUESTS_MAX
 
     def hear_invitation(self, node: str, headers: Mapping[str, str], now: float) -> None:
-        """Record whether the reply of ``node`` to a linearizable get asks for further gets (``X-DKV-Read-Here``)."""
+        """Record whether ``node`` has asked this client to send its linearizable gets there.
+
+        A leader asks for that by the header ``X-DKV-Read-Here`` in its reply to such a get.
+        """
         if _INVITATION in headers and not self.spreads_reads:
             self._inviter = node
             self._invited_until = now + invitations.VALID_S
@@ -271,10 +296,11 @@ class Nodes:
         return now
 
     def _scopes(self, slot: int | None, kind: Kind) -> list[_Scope]:
-        """Return the scopes in which an exclusion of a node applies to a call of this slot and kind, narrowest first.
+        """Return the keys under which to look up whether a call of this hash slot and kind must avoid a node.
 
-        They are: this kind of call in this Raft group; the whole group; all calls, or all long requests if this is one;
-        and all calls.
+        A node can be excluded for some calls only. The keys stand for these sets of calls, narrowest first: calls of
+        this kind in this Raft group; all calls in this group; all waits and watches, if this call is one; and all
+        calls.
         """
         group = self.routes.group_of(slot) or -1 - (slot or 0)  # Without a table, each slot stands for itself.
         return [(group, kind.name), (group, ""), _ALL_LONG if kind in LONG_KINDS else _ALL, _ALL]
@@ -298,7 +324,10 @@ class Nodes:
             self._excluded_until.setdefault(node, {})[scope] = now + seconds
 
     def answered(self, node: str, *, at_leader: bool, slot: int | None = None, kind: Kind = _ANY_KIND) -> None:
-        """Record that ``node`` has served a request. If only the leader can serve that request, the node leads."""
+        """Record that ``node`` has served a request.
+
+        ``at_leader`` says that only a leader can serve such a request, so ``node`` is remembered as the leader.
+        """
         if ends := self._excluded_until.get(node):
             for scope in self._scopes(slot, kind):
                 ends.pop(scope, None)
@@ -338,10 +367,10 @@ class Nodes:
         return True
 
     def hear_term(self, headers: Mapping[str, str]) -> bool:
-        """Record the Raft term in any reply, and forget the leader if there has been an election.
+        """Record the Raft term in a reply's headers. If it shows that there was an election, forget the old leader.
 
-        Returns whether the reply's sender is up to date: it is in the newest term in which the client has seen a
-        leader.
+        Returns whether the replying node is up to date. It is not if the client has already seen a leader in a later
+        term.
         """
         text = headers.get("x-dkv-term", "0")
         if text == self._term_text:
@@ -374,12 +403,13 @@ class Nodes:
     def hear_members(
         self, is_voter: Mapping[str, bool], *, is_current: bool = True, aliases: Collection[str] = ()
     ) -> None:
-        """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
+        """Update the client's addresses from a list of the cluster's members.
 
-        ``is_voter`` says for each member's address whether it votes. Learners are not added, as they may have no data
-        yet. A client that uses none of the members' addresses is behind a load balancer, and changes nothing. No
-        address is dropped unless ``is_current`` is true. ``aliases`` are the IP addresses, with ports, to which the
-        client's configured host names resolve.
+        ``is_voter`` maps each member's address to whether it votes. Voters are added, but learners are not, as they may
+        have no data yet. If ``is_current`` is true, discovered addresses that no longer belong to a member are dropped.
+
+        Nothing changes if the client uses none of the members' addresses, because it is then behind a load balancer.
+        For that check, ``aliases`` gives the ``ip:port`` addresses to which the client's configured host names resolve.
         """
         reached = [address for address in is_voter if address in aliases]
         if not reached and not any(address in is_voter for address in self._known):
@@ -395,14 +425,16 @@ class Nodes:
                 self.admit(address)
 
     def cluster_header(self) -> dict[str, str]:
-        """Return the headers that make a node of another cluster refuse the request."""
+        """Return the request headers that name the client's cluster. A node of any other cluster refuses such a
+        request.
+        """
         return {lineage.HEADER: self.cluster, lineage.STRICT_HEADER: "1"} if self.cluster else {}
 
     def forget_leader(self, node: str, slot: int | None = None) -> None:
-        """Forget that ``node`` is the leader.
+        """Stop treating ``node`` as the leader, after a request to it has failed.
 
-        If the node is already known to be unreachable, it remains the client's default leader. Other nodes have named
-        it in spite of that, so a further failure says nothing new.
+        There is one exception. If the client already knew that it cannot reach ``node``, the node stays its default
+        leader. Other nodes have named it as the leader despite that, so a further failure says nothing new.
         """
         if self.leader == node and slot not in self.routes.leaders and not self.is_unreachable(node):
             self.leader = None

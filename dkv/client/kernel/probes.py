@@ -26,39 +26,49 @@ TIMEOUT_S: Final = 1.0
 LEADER_INTERVAL_S_MIN: Final = 0.02
 LEADER_INTERVAL_S_MAX: Final = 0.5
 LEADER_INTERVAL_SHARE: Final = 0.1
-"""The interval between probes for the leader, as a fraction of the time for which the client has been probing.
+"""The interval between background requests that ask who the leader is. It grows the longer the search lasts.
 
-The interval stays within the minimum and maximum above. So the client learns of a new leader with a delay of about a
-tenth of the election's length. It sends about 25 probes in the first second, however many calls are waiting.
+It is the fraction ``LEADER_INTERVAL_SHARE`` of the time since the search began, within the bounds
+``LEADER_INTERVAL_S_MIN`` and ``LEADER_INTERVAL_S_MAX``. So the client learns of a new leader with a delay of about a
+tenth of the election's length. It sends about 25 such requests in the first second, however many calls are waiting.
 """
 
 WAITER_INTERVAL_S: Final = 1.0
-"""The interval between probes for the leader while the only open calls are waits for locks.
+"""The interval at which a client checks who the leader is, while its only open calls are waits for locks.
 
-It is long because such waits take long at a healthy leader too, and a thousand programs may be waiting.
+The interval is long because a long wait for a lock is no sign of a failed leader, and a thousand programs may be
+waiting.
 """
 
 TRIAL_INTERVAL_S: Final = 0.5
-"""The interval between test reads at a node that gets are avoiding, and between probes of an unreachable leader."""
+"""The interval at which the client checks in the background whether a node that it avoids has recovered.
+
+It applies to test reads at a slow or failed node, and to requests to an unreachable leader.
+"""
 
 MEMBERS_INTERVAL_S: Final = 10.0
-"""The interval between background requests (probes) for the list of members.
+"""The interval at which a client refreshes its list of the cluster's members in the background.
 
-An address that stops answering triggers a probe at once, but at most once per interval. A client that was given several
-addresses also waits this long before its first probe, so that a short program sends none. A client with one address
-would have no other node to ask later. So it probes with its second call, or as soon as a member has answered a watch or
-a call with ``starts_lease``.
+An address that stops answering triggers a refresh at once, but at most once per interval.
+
+A client that was given several addresses waits this long before its first refresh, so that a short program sends none.
+A client with a single address cannot wait, since it would have no other node to ask if that one fails. It fetches the
+list with its second call. It does so even sooner after a member has answered a watch, a request for a lock, or the
+first write of an ephemeral key.
 """
 
 LAST_ON_CONNECTION: Final = {"Connection": "close"}
-"""The header that closes the connection after one of the client's internal requests, such as a probe.
+"""The header that closes the connection after one of the client's background requests, such as ``GET /nodes``.
 
-After a request for such a route, a node permanently serves the connection with its slower HTTP handler, and offers no
-pipelining on it. So the connection is not worth reusing.
+Such a connection is not worth reusing. After a request for such a route, the node moves the connection to its slower
+HTTP handler for good, and offers no pipelining on it.
 """
 
 _READ: Final = frozenset({200, 400, 404})
-"""Statuses of a get that the node has carried out; 400 says that the value is not text."""
+"""The HTTP statuses which show that a node has carried out a get.
+
+404 means that the key is missing, and 400 that its value is binary.
+"""
 
 
 class _Leader(msgspec.Struct, frozen=True):
@@ -75,14 +85,17 @@ class _Members(msgspec.Struct, frozen=True):
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """A request to send. The client calls ``report`` with the outcome and the time, while holding its lock."""
+    """A background request that the client is to send.
+
+    When it has ended, the client must call ``report`` with the outcome and the time, while holding the client's lock.
+    """
 
     send: Send
     report: Callable[[Reply | Failed, float], None]
 
 
 class _Pace:
-    """Limits the rate of one kind of probe for a leader."""
+    """A rate limiter for background requests that ask who the leader is."""
 
     def __init__(self) -> None:
         self._began_at = self._wanted_at = self._next_at = -math.inf
@@ -124,7 +137,7 @@ class Probes:
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
         self._missed_at: dict[str, float] = {}
-        """For each address, when its failure to answer last triggered a probe for the list of members."""
+        """For each address, when the client last refreshed its list of members because that address did not answer."""
         self._rotation = 0
         self._waiter_probe_at = self._confirmation_at = -math.inf
 
@@ -156,18 +169,19 @@ class Probes:
             self.want_leader(now, None, silent)
 
     def want_confirmation(self, node: str, now: float) -> None:
-        """Schedule a probe that asks ``node`` who the leader is.
+        """Schedule a background request that asks ``node`` who the leader is.
 
-        Called after ``node`` has served a call that an unreachable node did not answer. It may be the new leader, or
-        may only have forwarded the call.
+        Called when a call got no answer from one node, and then succeeded at ``node``. That success does not prove that
+        ``node`` is the new leader, because it may only have forwarded the call.
         """
         if now >= self._confirmation_at and self._nodes.has_met_member:
             self._confirmation_at = now + TIMEOUT_S
             self._ask(node, "/leader", self._on_leader, now)
 
     def want_contact(self, leader: str, now: float) -> None:
-        """Schedule a probe of the unreachable ``leader``, if one is due. After any reply, calls go to it directly
-        again.
+        """Schedule a background request that tests whether the unreachable ``leader`` can be reached again.
+
+        Nothing is scheduled if the last test was too recent. Once the leader replies, calls go to it directly again.
         """
         if now < self._busy_until.get(leader, now):
             return
@@ -183,7 +197,10 @@ class Probes:
         self._schedule(leader, "/leader", report, now)
 
     def want_members(self, now: float) -> None:
-        """Schedule a probe for the members. Until a member has answered the client, the probe stays due."""
+        """Schedule a background request for the list of the cluster's members.
+
+        If no member has answered this client yet, nothing is sent, and the request remains due.
+        """
         if self.members_at == -math.inf and len(self._nodes.given) > 1:
             self.members_at = now + MEMBERS_INTERVAL_S
         elif self._nodes.has_met_member:
@@ -215,11 +232,11 @@ class Probes:
         self._ask(node, "/nodes", self.hear_members, now, ask_next)
 
     def want_trial(self, node: str, request: Request, now: float) -> None:
-        """Schedule a test read at ``node``, which a get has avoided, to measure that node's latency again.
+        """Schedule a test read at ``node``, which gets have been avoiding, to see whether it is fast again.
 
-        The test read is a copy of the get's ``request``, with the same read level and access token. It is charged to
-        the budget for extra requests. It is not sent if that would leave less than half of the budget for hedging late
-        calls.
+        The test read is a copy of a real get's ``request``, with the same read level and access token. It is paid for
+        from the client's budget for extra requests. Half of that budget is kept for hedged requests, so the test read
+        is skipped if it would use that half.
         """
         latencies = self._nodes.latencies
         latency = latencies.of_node(node)

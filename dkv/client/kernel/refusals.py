@@ -1,9 +1,11 @@
-"""The table that says, for each refusal, which calls avoid the node and what the refused call does next. Pure.
+"""A table that says how a client reacts to each error code with which a node can refuse a call. Pure.
 
-A client avoids a node that has refused a call, but only for the calls that would be refused too. These calls are the
-refusal's *reach*. If one error code has several causes, the table uses the narrowest reach. That costs each other kind
-of call one refusal of its own. A reach that is too wide would be worse: it would keep calls away from a leader that
-would serve them.
+Each rule says what the refused call does next, and which other calls avoid the node for a while. That set of calls is
+the refusal's *reach*. It includes only calls that the node would refuse too.
+
+If an error code has several causes, its rule uses the narrowest reach. The price is small: each other kind of call may
+be refused once before it avoids the node too. A reach that is too wide would be worse, since it would keep calls away
+from a leader that would serve them.
 
 Invariant: a refusal delays no call outside its reach.
 """
@@ -19,8 +21,9 @@ from dkv.errors import DkvError
 
 
 class Reach(IntEnum):
-    """Which of a client's calls avoid a node after it has refused one. Each value includes the calls of the
-    lower ones.
+    """After a node has refused one call, this says which of the client's other calls avoid that node too.
+
+    The values are ordered from narrow to wide, and each includes the calls of the narrower ones.
     """
 
     CALL = 0
@@ -42,7 +45,7 @@ class Rule(NamedTuple):
     reach: Reach
     reaction: Reaction
     reach_for_locks: Reach | None = None
-    """A narrower ``reach`` that applies instead if the refused call is for a single lock."""
+    """If the refused call is for a single lock, this value replaces ``reach``, so that fewer calls avoid the node."""
 
 
 _OF_THIS_CALL: Final = Rule(Reach.CALL, Reaction.PAUSE)
@@ -63,14 +66,18 @@ RULES: Final[Mapping[str, Rule]] = {
     "HISTORY_ELSEWHERE": Rule(Reach.CALL, Reaction.FOLLOW),
     **dict.fromkeys(("MISDIRECTED", "NO_SPACE", "OVERLOADED", "REQUEST_TIMEOUT", "SLOT_MOVED"), _OF_THIS_CALL),
 }
-"""The rule for each error code. The codes that are missing are not retryable, and concern only their own call."""
+"""How the client reacts to each error code.
+
+An error whose code is not listed is not retried, and does not make other calls avoid the node.
+"""
 
 NO_REPLY: Final = RULES["UNREACHABLE"]
 
 LONG_KINDS: Final = frozenset({Kind.KEY_WAIT, Kind.LOCK_WAIT, Kind.WATCH})
-"""The kinds of *long requests*: waits and watches.
+"""The kinds of calls that stay open for a long time: waits and watches.
 
-A node may lack capacity or time for these alone, so their refusal never makes short calls avoid the node.
+A node may refuse these while it still serves short calls, for example because it has too many of them. So such a
+refusal never makes short calls avoid the node.
 """
 
 _OF_ONE_GROUP: Final = frozenset({Kind.READ, Kind.LEADER_READ, Kind.WRITE, Kind.LOCK})

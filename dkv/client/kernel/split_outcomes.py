@@ -23,7 +23,9 @@ class SplitOutcomes:
         self._unknown: set[int] = set()
         self._answers: dict[int, Answer | DkvError] = {}
         self._sent: Sequence[int] = range(len(commands))
-        """The positions in the batch of the commands that each attempt still sends."""
+        """The indexes of the batch's commands that are included in the next attempt. At first these are all
+        commands.
+        """
         self.is_narrowed = False
 
     def note_unknown(self) -> None:
@@ -50,12 +52,11 @@ class SplitOutcomes:
         return not (self._unknown & self._changes).isdisjoint(self.open_places)
 
     def narrow(self) -> list[int]:
-        """Limit further attempts to the commands that have no final result yet, and return their positions in the
-        batch.
+        """Drop the finished commands from further attempts, and return the indexes of the remaining commands.
 
-        Called when the call takes a new mark (``dkv.protocol.marks``). The finished commands must not be sent again.
-        Their idempotency ids are stored with the old mark, so the cluster could forget them while it still accepts the
-        new mark, and would then apply the commands twice.
+        Called when the batch gets a new *mark*, the timestamp that accompanies its idempotency ids
+        (``dkv.protocol.marks``). Resending a finished command would then be unsafe. Its id was stored with the old
+        mark, so the cluster could forget the id and still accept the new mark. It would then apply the command twice.
         """
         self._sent = places = self.open_places
         self.is_narrowed = True
@@ -66,7 +67,7 @@ class SplitOutcomes:
 
     @property
     def is_settled(self) -> bool:
-        """Whether another attempt would change nothing."""
+        """Whether retrying the batch is pointless, because no command has a retryable error."""
         return not any(isinstance(each, DkvError) and each.retryable for each in self._answers.values())
 
     @property

@@ -1,10 +1,12 @@
 """A key that lives as long as a block runs: ``with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
-Invariant: after its first write, the client changes the key only if it has written the current value itself, or if the
-key is missing. So renewal, change and deletion use ``cas`` with its last revision, and setting the key again uses
-``cas=0``. A write with an unknown outcome is *unsettled*: it is repeated with the same idempotency id until its
-revision is known, so that it is never mistaken for another program's write. Under a new access token the id would
-not count, so the write is then settled by reading the key.
+Invariant: after its first write, the client never touches a value that another program has written. So it renews,
+changes and deletes the key with ``cas`` set to the revision of its own last write. If the key is missing, it sets the
+key again with ``cas=0``.
+
+The client must therefore know the revision of each of its writes. A write with an unknown outcome (an *unsettled*
+write) is resent with the same idempotency id until an answer comes. That does not work if the access token has changed,
+because ids are kept per token. The client then reads the key to find out what happened.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ If no node can be reached, the key expires instead.
 
 RENEWAL_TIMEOUT_S_MIN: Final = 1.0
 RENEWAL_TIMEOUT_S_MAX: Final = 5.0
-"""A renewal's timeout is two thirds of the time to live, within these bounds."""
+"""The timeout for renewing an ephemeral key is two thirds of its time to live, clamped to these bounds."""
 
 RETRY_S: Final = 0.25
 """The pause after a renewal that has failed at all nodes."""
@@ -56,7 +58,10 @@ If a tenth of the time to live is shorter than this, that is used instead.
 
 @dataclass(slots=True, eq=False)
 class _Write:
-    """A set of the key. ``doubts`` is the number of its calls that are open, or have ended with an unknown outcome."""
+    """One write of the ephemeral key, which may have to be sent several times.
+
+    ``doubts`` counts how many of those calls are still open, or have ended with an unknown outcome.
+    """
 
     call: Call[Answer]
     value: str | bytes
@@ -67,9 +72,9 @@ class _Write:
 class Registration:
     """The state machine of one ephemeral key, from its first write to its deletion. Does no I/O.
 
-    A renewal may run concurrently with a change of the value or with the end of the block. None of these operations
-    waits for another. Instead, at most one write has an unknown outcome at any time, and each operation that finds such
-    a write sends it too.
+    Renewing the key, changing its value and deleting it may run concurrently, and never wait for each other. To make
+    that safe, there is at most one *pending* write, whose outcome is not known yet. An operation that finds a pending
+    write resends it to learn the outcome.
     """
 
     def __init__(
@@ -89,7 +94,7 @@ class Registration:
         """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
         self.guard: object = None
-        """The guard that removes the key if its ``with`` statement is interrupted (``interruptions.guard_block``)."""
+        """Deletes the key if Ctrl-C or the like keeps ``__exit__`` from running (see ``interruptions.guard_block``)."""
         self._unsettled: _Write | None = None
         self._lock = interruptible(threading.RLock())
         """Guards the fields. It is never held during a call."""
@@ -131,8 +136,10 @@ class Registration:
             yield from self._settling(timeout_s)
 
     def removing(self) -> Steps:
-        """Delete the key if no other program has overwritten it. ``is_removal_pending`` stays set after an
-        interruption.
+        """Delete the key, unless another program has overwritten it.
+
+        If this is interrupted, ``is_removal_pending`` stays set, so that the caller knows that the deletion must be
+        repeated.
         """
         with self._lock:
             self.is_over = self.is_removal_pending = True
@@ -163,15 +170,21 @@ class Registration:
                 self._note_other(found)
 
     def _note_other(self, revision: int) -> None:
-        """Note that the key is at a revision that this program has not written, or is missing (0)."""
+        """Record that the key is not in the state in which this program left it.
+
+        A ``revision`` of 0 means that the key is missing. Any other value means that another program has written the
+        key.
+        """
         if revision:
             self.is_lost = True
         else:
             self.revision = 0
 
     def _begin_write(self, value: str | bytes, *, cas: int | None) -> _Write | None:
-        """Create a new pending write and return it. Return None if another is pending, or the key is lost or
-        removed.
+        """Create a write of the key, and record it as pending until its outcome is known.
+
+        Returns None instead if an earlier write is still pending, another program has overwritten the key, or its
+        removal has begun.
         """
         if self._unsettled is not None or self.is_over or self.is_lost:
             return None
@@ -180,7 +193,10 @@ class Registration:
         return self._unsettled
 
     def _settling(self, timeout_s: float, *, is_release: bool = False) -> Steps:
-        """Send the pending write, if there is one. It stays pending for as long as its outcome is unknown."""
+        """Send the write whose outcome is not known yet, if there is one.
+
+        If the outcome is still unknown afterwards, the write is kept, so that a later call sends it again.
+        """
         with self._lock:
             if (write := self._unsettled) is None:
                 return
@@ -247,7 +263,8 @@ class _KeyLease:
         self._due_at = began_at
         """When the last renewal was due.
 
-        The next renewal is timed from then, not from the answer, since a slow answer uses up time to live.
+        The next renewal is scheduled relative to this time, not to when the answer came. The time to live keeps running
+        while an answer is slow.
         """
 
     def renewing(self) -> Steps:
@@ -300,7 +317,10 @@ class _Block:
         self._pid = 0
         self._began_at = 0.0
         self._open: dict[int, Registration] = {}
-        """The registration of the open block, by process id. ``setdefault`` is atomic, so only one caller enters."""
+        """The state (``Registration``) of the ``with`` block that is open on this object, keyed by process id.
+
+        It is a dict because ``setdefault`` is atomic, so only one of several concurrent callers can enter.
+        """
 
     @property
     def revision(self) -> int:
@@ -331,12 +351,12 @@ class _Block:
         self._began_at = self._renewals.clock()
 
     def _close_if_over(self, registration: Registration) -> None:
-        """Let the object be entered again, if the registration has failed or was removed."""
+        """Allow this object to be used in another ``with`` statement, if its key was deleted or could not be set."""
         if registration.is_over:
             self._open.pop(os.getpid(), None)
 
     def _end(self) -> Registration | None:
-        """Stop renewing, and return the registration to remove.
+        """Stop renewing the key, and return its ``Registration``, with which the caller deletes the key.
 
         Returns None in a forked child, because the key belongs to the parent.
         """

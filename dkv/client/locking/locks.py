@@ -1,8 +1,8 @@
-"""One hold on a lock, from the request to the release, and the calls that it makes. ``lock_objects`` drives it.
+"""The state machine that acquires, renews and releases one lock, and the calls that it makes.
 
-Invariants: the block is never entered without the lock. ``is_held`` turns false before the cluster can give the lock to
-another client, because the time to live counts from before the request was sent, on a clock that also runs while the
-machine sleeps.
+The module ``lock_objects`` drives it. Invariants: a ``with`` block is never entered without the lock. ``is_held`` turns
+false before the cluster can give the lock to another client. That holds because the client counts the time to live from
+before it sent the request, on a clock that also runs while the machine sleeps.
 
 A process that is paused can still send a stale write after it resumes, and no clock prevents that. So pass the fencing
 token ``lock.token`` to the resource that the lock guards, and let the resource refuse a token lower than one it has
@@ -48,11 +48,10 @@ If a waiter is killed, its position stays reserved for this long, plus a few sec
 """
 
 WAITING_TTL_S: Final = 10.0
-"""The longest time to live that a request for a lock asks for. Once it has the lock, the client renews for the full
-time.
+"""The maximum time to live with which a lock is first acquired. A longer one is set by an immediate renewal.
 
-So a grant that never reaches its client blocks other clients for this long at most. That happens if a waiter's machine
-has died, or if a node serves a request after its call has failed.
+So a lock that is granted to a client which never learns of it blocks others for this long at most. That happens if a
+waiter's machine has died, or if a node serves a request after the client has given up on it.
 """
 
 RELEASE_TIMEOUT_S: Final = 2.0
@@ -65,7 +64,7 @@ RETRY_S: Final = 0.05
 """The pause after a renewal that has failed at all nodes."""
 
 ANSWER_TIMEOUT_S: Final = 5.0
-"""The timeout for an answer, on top of the time that a request waits for the lock."""
+"""How long the client waits for the answer to a lock request, in addition to the requested wait for the lock."""
 
 now: Callable[[], float] = linux.boot_time
 """The clock of locks, in seconds. Where the system allows, it also counts time in suspend."""
@@ -116,8 +115,11 @@ class Holder(msgspec.Struct, frozen=True, repr_omit_defaults=True):
 
 
 class Revocation(msgspec.Struct, frozen=True):
-    """The result of ``unlock``. ``token`` is the revoked grant's, or None if the lock was free. ``ttl`` is the seconds
-    until the lock passes on."""
+    """The result of ``unlock``.
+
+    ``token`` is the fencing token of the revoked holder, or None if the lock was free. ``ttl`` is the seconds until the
+    next waiter can get the lock.
+    """
 
     name: str
     token: int | None
@@ -271,10 +273,14 @@ class Tenure:
         self.pid = os.getpid()
         self.label = f"{socket.gethostname()}:{self.pid}" if terms.label is None else terms.label
         self._began_at = self._ends_at = float("-inf")
-        """Lower bounds for the times at which the lock's current time to live began and will end."""
+        """When the lock's current time to live began, and when it will end.
+
+        Both are conservative: the cluster's actual times are no earlier.
+        """
         self._ttl_s = terms.ttl_s
-        """The time to live that was requested for the current grant. Until the first renewal it is at most
-        ``WAITING_TTL_S``.
+        """The time to live that the client last obtained for this lock.
+
+        The lock is first acquired for at most ``WAITING_TTL_S``, and gets its full time to live with the first renewal.
         """
         self._is_over = False
         self.was_taken_away = False
@@ -282,8 +288,9 @@ class Tenure:
         ``unlock``.
         """
         self.is_release_pending = False
-        """Whether the cluster may still have this client as the holder or a waiter, so that ``giving_back`` must be
-        run.
+        """Whether the client still has to send a release (``giving_back``).
+
+        That is the case while the cluster may list this client as the lock's holder or as a waiter.
         """
 
     @property
@@ -306,9 +313,9 @@ class Tenure:
     def taking(self, waits: Waits | None = None) -> Steps:
         """Acquire the lock, retrying through outages of the cluster.
 
-        After the timeout it raises ``Locked``, or an error that says why no node has answered. On a failure it first
-        leaves the lock's queue. The exception is ``ClientClosed``, which is raised at once, so that the caller must run
-        ``giving_back``.
+        After the timeout, this raises ``Locked``, or an error that says why no node has answered. Before raising an
+        error, it removes the client from the lock's queue of waiters. Only ``ClientClosed`` is raised without that
+        clean-up, so the caller must then run ``giving_back`` itself.
         """
         waiting = Waiting(waits or Waits(), self.terms.timeout_s, self.now)
         self.is_release_pending = True
@@ -358,8 +365,10 @@ class Tenure:
         return self._ends_at - self.now() >= self._ttl_s * 2 / 3
 
     def renewing(self, waiting: Waiting | None = None) -> Steps:
-        """Renew the lock once. ``waiting`` is given if this is the first renewal, which completes the wait for the
-        lock.
+        """Renew the lock once.
+
+        ``waiting`` is passed only for the renewal that directly follows the acquisition. That renewal is still part of
+        the caller's wait for the lock.
         """
         asked_at = self.now()
         call = renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
@@ -397,7 +406,9 @@ class Tenure:
 
 
 def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[[float], None] | None = None) -> None:
-    """Carry out ``steps`` one by one with the blocking ``run``."""
+    """Run a generator of calls to its end: execute each call that it yields with ``run``, and send the result
+    back in.
+    """
     try:
         call, timeout_s = next(steps)
         while True:
@@ -414,7 +425,7 @@ def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[
 async def drive_async(
     steps: Steps, run: Callable[[Call[Any], float], Awaitable[Any]], sleep: AsyncSleep | None = None
 ) -> None:
-    """Carry out ``steps`` one by one with the asynchronous ``run``."""
+    """Run a generator of calls to its end: await ``run`` for each call that it yields, and send the result back in."""
     import asyncio
 
     try:

@@ -1,4 +1,7 @@
-"""Lets the background renewal threads run calls and callbacks in the event loop of a lock or ephemeral key."""
+"""Lets the background renewal threads run calls and callbacks in an asyncio event loop.
+
+That is the loop in which the program acquired the lock or set the ephemeral key.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Validates an ``on_lost`` callback, so that one which could never run is refused before a lock or key is acquired."""
+"""Validates ``on_lost`` callbacks. An unusable callback is refused up front, and not when the lock or key is lost."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _USE_ASYNC = "the blocking client has no event loop to run it in. Give a plain f
 
 
 def for_loop(on_lost: OnLost | None) -> OnLost | None:
-    """Return ``on_lost`` if an event loop can run it. Raises ``BadArgument``."""
+    """Validate an ``on_lost`` callback for the asyncio client, and return it. Raises ``BadArgument``."""
     if on_lost is not None and not callable(on_lost):
         raise BadArgument(
             f"on_lost is of type {type(on_lost).__name__}, but must be a function: pass it without calling it. "
@@ -28,7 +28,10 @@ def for_loop(on_lost: OnLost | None) -> OnLost | None:
 
 
 def for_thread(on_lost: OnLost | None) -> Callable[[], None]:
-    """Return the function by which a thread calls ``on_lost``. Raises ``BadArgument``."""
+    """Validate an ``on_lost`` callback for the blocking client, and return a wrapper that calls it.
+
+    Raises ``BadArgument``, for example for a coroutine function.
+    """
     if _is(inspect.iscoroutinefunction, for_loop(on_lost)):
         raise BadArgument(f"on_lost is a coroutine function, and {_USE_ASYNC}. Nothing was sent.")
 

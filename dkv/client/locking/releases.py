@@ -26,25 +26,27 @@ from dkv.errors import DkvError, Outcome, Timeout
 T = TypeVar("T")
 
 IN_FLIGHT_MAX: Final = 128
-"""The maximum number of releases in flight, each of which needs a connection if it is for a lock.
+"""The maximum number of releases of locks and ephemeral keys in flight. Each release of a lock needs a connection.
 
-This many can share one commit, and they are an eighth of the requests that a node accepts at once.
+This many releases can share one Raft commit. They are only an eighth of the requests that a node accepts at once.
 """
 
 ATTEMPTS_MAX: Final = 4
-"""The maximum number of attempts of one release.
+"""The maximum number of attempts to release one lock or ephemeral key.
 
-The success of other releases extends its timeout, so without a limit a busy client could retry it for ever.
+A release's deadline is extended whenever another release succeeds. So without this limit, a busy client could retry one
+release for ever.
 """
 
 RETRY_S_MIN: Final = 0.25
-"""A release is retried only if the success of other releases has extended its deadline by this much since its last
-attempt.
+"""A failed release is retried only if its deadline has moved by at least this much since its last attempt.
+
+The deadline moves whenever another release of the same queue succeeds.
 """
 
 
 class Release:
-    """One release in a ``ReleaseQueue``. ``wake`` is called when it is admitted."""
+    """One call that releases a lock or deletes an ephemeral key. Its queue calls ``wake`` when it may be sent."""
 
     def __init__(self, now: float, timeout_s: float) -> None:
         self.began_at = now
@@ -65,8 +67,10 @@ class ReleaseQueue:
         self._lock = interruptible(threading.RLock())
         self._waiting: deque[Release] = deque()
         self._in_flight: WeakSet[Release] = WeakSet()
-        """The releases in flight. The set is weak, so a release whose ``leave`` was interrupted does not stay counted
-        for ever.
+        """The releases in flight.
+
+        The set is weak. So if Ctrl-C keeps a release from being removed, it still disappears from the set when it is
+        garbage collected.
         """
         self._succeeded_at = -math.inf
 
@@ -118,8 +122,10 @@ class ReleaseQueue:
         self._succeeded_at = self.clock()
 
     def note_error(self, release: Release, error: DkvError) -> None:
-        """Handle the error of a release's attempt: return if the release is to be retried, and otherwise raise its
-        final error.
+        """Handle a failed attempt of a release.
+
+        If this method returns, the caller should retry the release. Otherwise it raises the error with which the
+        release ends.
         """
         if error.is_final:  # The cluster has applied the call, as when another program has written the key.
             self.note_success()
@@ -132,7 +138,10 @@ class ReleaseQueue:
 
 
 def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -> T:
-    """Wait for admission by the queue, and call the blocking ``attempt`` with a timeout. Retries call it again."""
+    """Wait until ``queue`` lets this release be sent, and then call the blocking ``attempt(timeout_s)``.
+
+    ``attempt`` is called again for each retry.
+    """
     release = Release(queue.clock(), timeout_s)
     admitted = threading.Lock()  # An ``Event`` can deadlock in a signal handler.
     admitted.acquire()
@@ -157,8 +166,8 @@ def send(queue: ReleaseQueue, attempt: Callable[[float], T], timeout_s: float) -
 async def send_async(queue: ReleaseQueue, attempt: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
     """Like ``send``, in an event loop.
 
-    The timeout counts from the loop's next pass. Thousands of blocks may end in one pass, which then takes seconds in
-    which nothing is sent.
+    The timeout starts only in the event loop's next pass. Thousands of ``async with`` blocks may end in the same pass.
+    That pass then takes seconds, during which no release can be sent.
     """
     import asyncio  # Imported here to keep the blocking client's import fast.
 

@@ -1,17 +1,18 @@
-"""Renews all locks and ephemeral keys of one client, with threads and connections that do not grow with their number.
+"""Renews all locks and ephemeral keys (*leases*) of one client in the background.
+
+The number of threads and connections does not grow with the number of leases, and no thread runs while there is nothing
+to renew. The asyncio client uses threads too, because a task would be late whenever another task blocks the event loop.
 
 One scheduler thread finds the renewals that are due, and puts them into queues. There is one queue for each Raft
 group's keys, one for the locks, and one for the ``on_lost`` callbacks. Each queue has its own worker threads, so that
-blocked work in one queue delays no other. The locks, and each group's keys, are renewed in batches. The asyncio client
-uses these threads too, because a task would be late whenever another task blocks the event loop. No thread runs while
-there is nothing to renew.
+blocked work in one queue delays no other. The locks, and each group's keys, are renewed in batches.
 
 A worker *hangs* if its work takes far longer than usual, as when a load balancer has passed its request to a frozen
 node. Its queue then gets another worker, so that no renewal waits behind it.
 
-A renewal that is *late* is sent a second time, by other workers. Its connection may be dead, or a node that is flooded
-with connections may be slow to accept a new one. The asyncio client sends that second request over the connections of
-the event loop that holds the lock or key.
+A renewal that stays unanswered for too long is *late*, and other workers send it a second time. The first request's
+connection may be dead, or its node may be too flooded to accept a new connection. The asyncio client sends the second
+request over the connections of the event loop that holds the lock or key.
 """
 
 from __future__ import annotations
@@ -31,15 +32,18 @@ from dkv.client.requests.calls import Call, Steps
 from dkv.errors import BadRequest, DkvError, Forbidden, MethodNotAllowed, NoSpace, TooLarge
 
 CLOCK_POLL_S: Final = 1.0
-"""How often the clock is checked. A thread's timers stop while the machine is suspended, so after a wake-up a holder
-learns within this time that its lock has expired.
+"""The longest time that the renewal scheduler sleeps before it checks the clock again.
+
+A thread's timers stop while the machine is suspended. With this limit, a program learns soon after the machine wakes
+that its lock has expired.
 """
 
 REST_S_PER_LEASE: Final = 2e-5
 REST_S_MAX: Final = 0.02
-"""The scheduler's pause between two rounds grows with the number of leases, up to ``REST_S_MAX``.
+"""The renewal scheduler's pause between two passes: ``REST_S_PER_LEASE`` per lock or key, up to ``REST_S_MAX``.
 
-Each round looks at all leases, so with many leases it is cheaper to pause and handle several due renewals at once.
+Each pass looks at all locks and keys. So if there are many, it is cheaper to pause and then handle several due renewals
+at once.
 """
 
 WORKERS_MAX: Final = 8
@@ -50,9 +54,10 @@ Each thread needs connections, and the TLS handshakes of dozens of threads would
 
 
 class _Crew(NamedTuple):
-    """The number of worker threads for a queue: normally ``usual``, plus one for each hung worker, up to ``most``.
+    """The settings for the worker threads of one queue of renewals.
 
-    If ``is_batched``, a worker takes all waiting leases of the queue at once. Otherwise it takes one at a time.
+    The queue normally has ``usual`` workers. It gets one more for each worker that hangs, up to a total of ``most``. If
+    ``is_batched``, a worker takes all waiting renewals of the queue at once. Otherwise it takes one at a time.
     """
 
     usual: int
@@ -62,35 +67,42 @@ class _Crew(NamedTuple):
 
 
 KEY_CREW: Final = _Crew(1, WORKERS_MAX, 0.25, is_batched=True)
-"""The workers that renew ephemeral keys. A worker counts as hung after 0.25 s.
+"""The settings for the worker threads that renew ephemeral keys.
 
-A full batch of keys, which may include their values, takes up to a tenth of a second.
+A worker counts as hung after 0.25 s. That is well above the 0.1 s that a full batch takes at most, even if it includes
+the keys' values.
 """
 
 LOCK_CREW: Final = _Crew(1, WORKERS_MAX, 0.05, is_batched=True)
 
 SINGLE_LOCK_CREW: Final = _Crew(WORKERS_MAX, WORKERS_MAX, math.inf, is_batched=False)
 SINGLE_LOCKS_S: Final = 60.0
-"""How long locks are renewed one by one after a node has refused a batch of renewals, as nodes before 0.10 do.
+"""If a node does not support batches of lock renewals, the client renews locks one by one for this long.
 
-With commits of 5 ms, that allows up to 1,600 renewals a second.
+Nodes before 0.10 do not support them. One by one, and with commits of 5 ms, the client manages up to 1,600 renewals a
+second.
 """
 
 LOSS_CREW: Final = _Crew(WORKERS_MAX, 32, 0.05, is_batched=False)
-"""The workers that call ``on_lost`` callbacks. Such calls are rare unless the whole cluster is unreachable."""
+"""The settings for the worker threads that call ``on_lost`` callbacks.
+
+Such calls are rare unless the whole cluster is unreachable.
+"""
 
 EARLY_SHARE: Final = 1 / 6
-"""A lock is renewed early, in another lock's batch, if it is due within this fraction of its time to live.
+"""How early a lock may be renewed in order to share a batch with other locks, as a fraction of its time to live.
 
-So the renewals become synchronized, and any number of locks needs only two batches per third of their time to live.
+This makes the locks' renewal times converge. A lock is renewed every third of its time to live, and in that period two
+batches are enough for any number of locks.
 """
 
 LATE_SHARE: Final = 1 / 6
 LATE_S_MIN: Final = 0.25
-"""When an unanswered renewal counts as late and is sent again, as a fraction of the time to live.
+"""An unanswered renewal is sent again after the fraction ``LATE_SHARE`` of the time to live.
 
-At that point, half of the time to live is left. Further copies follow at the same interval. The minimum ``LATE_S_MIN``
-keeps a short stall from doubling the renewals of short leases.
+A renewal starts after a third of the time to live, so half is left when it is first resent. Further copies follow at
+the same interval. The interval is at least ``LATE_S_MIN``, so that a brief stall does not double the renewals of
+short-lived locks and keys.
 """
 
 BATCH_COMMANDS_MAX: Final = 1000
@@ -101,7 +113,7 @@ _OF_ONE_COMMAND: Final = (BadRequest, Forbidden, NoSpace, TooLarge)
 """The errors with which a node refuses a whole batch because of a single command in it."""
 
 Run = Callable[[Call[Any], float], Any]
-"""Carries out a call with a timeout in seconds, and blocks until it has ended."""
+"""The type of a blocking function ``run(call, timeout_s)``, which executes a call and returns its result."""
 
 
 class Runner(NamedTuple):
@@ -119,13 +131,17 @@ class Lease(Protocol):
     name: str
     ttl_s: float
     late_run: Run
-    """The function that resends a late renewal. Late leases are renewed in one batch if their ``late_run`` is equal."""
+    """The function that resends this lease's renewal if the first request stays unanswered for too long.
+
+    Leases with the same function are resent in one batch.
+    """
 
     def renewing(self) -> Steps: ...
 
     def together(self, asked: list[Call[Any]]) -> Call[Any]:
-        """Combine the calls of several leases of this kind into one call. Its result has a result or an error
-        for each.
+        """Combine the renewal calls ``asked`` into one batch call. They must all be for locks, or all for keys.
+
+        The batch call's result is a list with a result or an error for each renewal.
         """
         ...
 
@@ -134,7 +150,9 @@ class Lease(Protocol):
         ...
 
     def ends_at(self) -> float:
-        """Return when the lease is lost unless it is renewed. That is in the past once it is lost."""
+        """Return the time at which the lease expires unless it is renewed. For a lost lease, return a time in
+        the past.
+        """
         ...
 
     def report_loss(self) -> None: ...
@@ -170,7 +188,9 @@ class Renewals:
         self._open_runner = open_runner
         self.clock = clock
         self._resetting: dict[int, threading.RLock] = {}
-        """By process id, the lock under which one thread of a forked child resets this object."""
+        """Ensures that only one thread of a forked child resets this object. It maps a process id to a lock
+        for that.
+        """
         self._reset()
 
     def _reset(self) -> None:
@@ -188,8 +208,9 @@ class Renewals:
         flight.
         """
         self._refused: set[Lease] = set()
-        """The leases whose renewal a node has refused. They have separate queues, so that they do not break others'
-        batches.
+        """The locks and keys whose renewal a node has refused.
+
+        They are renewed through separate queues, so that their errors do not make the batches of other renewals fail.
         """
         self._queues: dict[Hashable, _Queue] = {}
         self._single_locks_until = -math.inf
@@ -339,8 +360,9 @@ class Renewals:
                 self._renewing.discard(lease)
 
     def _renew_late(self, leases: list[Lease]) -> None:
-        """Resend late renewals. Errors are ignored here, since the original renewal gets the same errors and handles
-        them.
+        """Resend renewals that have been unanswered for too long.
+
+        Errors are ignored here, since the original requests get the same errors and handle them.
         """
         leases = [lease for lease in leases if lease in self._late_at]
         for lease, _ in renew_together(leases, leases[0].late_run) if leases else ():
@@ -372,10 +394,10 @@ def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvEr
 
 
 def _results_of(kind: Lease, asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
-    """Run the calls in batches, and return the result or the error of each.
+    """Run the renewal calls ``asked`` in batches, and return the result or the error of each.
 
-    A batch is split in half if it is too large, contains a read, needs several access tokens, or is refused because of
-    one command.
+    It starts with one batch for all calls. A batch is split in half if it cannot be sent as a whole: it is too large,
+    contains a read, or needs several access tokens. It is also split if a node refuses it because of a single command.
     """
     results: list[Any] = [None] * len(asked)
     spans = deque([(0, len(asked))] if asked else [])

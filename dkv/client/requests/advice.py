@@ -18,10 +18,10 @@ _IN_PYTHON: Final = {
     r"write https://, or give dkv": "write https://, or give a Python client ca=, or dkv",
     r"see --tls-ca, and that": "see --tls-ca or a Python client's ca=, and that",
 }
-"""Maps patterns of advice in nodes' error messages to the wording for Python callers.
+"""Rewrites for the advice in nodes' error messages: each regular expression maps to its wording for Python callers.
 
-The command ``dkv`` prints these messages too, so the replacements still name its flags. Released clients contain these
-patterns, so nodes must not change the wording that they match.
+The replacements still mention command-line flags, because the command ``dkv`` uses the Python client and prints these
+messages too. Released clients contain these patterns, so nodes must not change the wording that the patterns match.
 """
 
 

@@ -1,9 +1,10 @@
 """Validates the arguments of calls before anything is sent. Pure.
 
-Without these checks, JSON would silently carry something else: ``bytes`` as base64, or ``nan`` as "no time to live".
+Without these checks, JSON encoding would silently change some invalid arguments: ``bytes`` would become base64 text,
+and a ``ttl`` of ``nan`` would mean "never expires".
 
-The ``isinstance`` checks list the usual concrete type before a protocol that includes it, because checking a protocol
-takes microseconds.
+The ``isinstance`` checks name the usual concrete type first, as in ``(dict, Mapping)``, because checking an abstract
+type takes microseconds.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ Until = Literal["exists", "gone", "changed"]
 """The condition that ends a wait for a key."""
 
 TIMEOUT_S_MAX = 10**9
-"""The longest timeout, about thirty years, which some programs pass to mean "never give up". Somewhat larger values
-overflow C's time types.
+"""The longest timeout that is accepted, about thirty years.
+
+Some programs pass such a value to mean "never give up". Somewhat larger values would overflow C's time types.
 """
 
 TTL_S_MAX = 100 * 365 * 86_400
@@ -54,7 +56,10 @@ def text(name: str, value: object) -> str:
 
 
 def value_of(name: str, value: object) -> tuple[str, str | None]:
-    """Return a value as JSON carries it, and its encoding: "base64" for bytes, and None for text."""
+    """Validate a value, and return it as a string for JSON together with its encoding.
+
+    Text is returned unchanged, with the encoding None. Bytes are returned in base64, with the encoding "base64".
+    """
     if type(value) is str:
         return value, None
     if isinstance(value, bytes | bytearray | memoryview):
@@ -112,7 +117,7 @@ def ttl(name: str, value: object) -> float:
 
 
 def credentials(token: object) -> dict[str, str]:
-    """Return the headers that present an access token, or none if ``token`` is None."""
+    """Return the HTTP headers that carry an access token. The result is empty if ``token`` is None."""
     if token is None:
         return {}
     plain = text("token", token).strip()  # A token read from a file may end with a line break.

@@ -50,9 +50,10 @@ Command = dict[str, Any]
 
 
 class Kind(StrEnum):
-    """The kind of a call. Calls of one kind are subject to the same limits at a node.
+    """The kind of a call, such as a read, a write or a watch.
 
-    So if a node refuses one call, it may refuse the other calls of that kind too (see ``refusals``).
+    A node applies the same limits to all calls of one kind. So if it refuses one call, the client expects it to refuse
+    others of that kind too (see ``refusals``).
     """
 
     READ = "a get that any node serves"
@@ -80,19 +81,20 @@ _WRITE = Kind.WRITE
 class Call(msgspec.Struct, Generic[T], frozen=True):
     """The description of one call, independent of the node that serves it.
 
-    - ``mutation``: it can change something.
+    - ``mutation``: the call can change something.
     - ``resendable``: sending it twice has the same effect as sending it once.
     - ``at_leader``: only the leader serves it.
     - ``routed_by``: the key that decides which Raft group serves it in a sharded cluster.
-    - ``queue``: what it waits for in that group: "log" for a single write, the read level for a plain get, and "" for
-      all other calls. Calls with the same group and a non-empty ``queue`` may share a connection.
-    - ``parse_refused``: returns the value that an error reply stands for, such as a missing key, or None for a real
-      error.
+    - ``queue``: the name of the group's queue in which the node serves it. That is "log" for a single write, the read
+      level for a plain get, and "" for all other calls. Calls with the same group and the same non-empty ``queue`` may
+      be pipelined on one connection.
+    - ``parse_refused``: parses error replies that are normal results, such as a 404 for a missing key. It returns None
+      for a real error.
     - ``in_base64``: builds the same read with base64 encoding, for a value that turns out to be bytes.
-    - ``f``, ``key``, ``value`` and ``cas``: its description in a Jepsen-style history (``dkv.client.history``). ``f``
-      is the operation's name, or "" if the call is not recorded.
-    - ``is_split``: it is a batch with ``atomic=False``, whose commands may have different outcomes.
-    - ``has_ids``: each write in it has an idempotency id.
+    - ``f``, ``key``, ``value`` and ``cas``: how the call appears in a Jepsen-style history (``dkv.client.history``).
+      ``f`` is the operation's name, or "" if the call is not recorded.
+    - ``is_split``: the call is a batch with ``atomic=False``, whose commands may have different outcomes.
+    - ``has_ids``: each write in the call has an idempotency id.
     """
 
     request: Request
@@ -113,15 +115,19 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     wait_s: float = 0.0
     """How long the node may hold the request while it waits for a lock or a key."""
     waits: Waits | None = None
-    """The client's ``Waits``, if this call is part of a wait for a key or a lock. Closing them ends the call."""
+    """If this call polls for a key or a lock, the client's registry of such waits. Otherwise None.
+
+    Through it, closing the client ends the call.
+    """
     kind: Kind = Kind.OTHER
     token: str | None = None
-    """If set, the only access token with which the call may be sent.
+    """If set, the call may be sent only with this access token, even if the client gets a newer one.
 
-    A caller that retries a write by itself must set this, since an idempotency id is valid only under one token's name.
+    Code that resends a write by itself must set this. The cluster keeps idempotency ids per token name, so it would not
+    recognise the write under another token.
     """
     backoff_s_max: float = math.inf
-    """For how long after its first backoff the call may keep backing off and retrying.
+    """A limit on the total time that the call may spend retrying, counted from its first pause between retries.
 
     So a call can have a long timeout for a slow transfer, and still end soon if the cluster keeps refusing it.
     """
@@ -145,8 +151,10 @@ It returns the headers for a newer token, or None if there is none.
 """
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
-"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
-Its driver runs each call, and sends the result into the generator, or throws the error there.
+"""The type of a generator that describes a sequence of calls without doing any I/O.
+
+It yields ``(call, timeout_s)``, or ``(None, seconds)`` to ask for a pause. The code that drives the generator runs each
+call, and passes the result in with ``send``, or the error with ``throw``.
 """
 
 
@@ -232,10 +240,11 @@ def delete(key: str, *, cas: int | None, id: str) -> Call[Answer]:
 
 
 def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = True) -> Call[list[Answer | DkvError]]:
-    """Run several commands, atomically if ``atomic``.
+    """Build the call for a batch of commands.
 
-    Unless ``id`` is empty, each mutation without an id gets one made of ``id`` and its position. ``level`` applies only
-    to a batch of gets: in a batch with mutations, the gets go through the log too.
+    Unless ``id`` is empty, each write without its own idempotency id gets one, made of ``id`` and the write's position.
+    ``level`` applies only if all commands are gets. Otherwise the gets go through the Raft log together with the
+    writes.
     """
     checked = [arguments.command(command) for command in commands]
     mutation = any(command.get("cmd") != "get" for command in checked)
@@ -320,7 +329,10 @@ def part_of(call: Call[Any], places: Sequence[int]) -> Call[Any]:
 
 
 def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError]]:
-    """Build the same as ``sets``, but as a transaction without replies. No key may appear twice."""
+    """Build a transaction that performs the given sets, and asks for no reply to each of them.
+
+    The call's result is the same as for the batch that ``sets`` builds. No key may appear twice.
+    """
     sent = {"then": commands}
     return Call(
         _post("/v1/txn?replies=false", {**sent, "id": id}),
@@ -433,7 +445,10 @@ def _move(move: Mapping[str, Any]) -> Call[dict[str, Any]]:
 
 
 def _administration(request: Request) -> Call[Any]:
-    """Build a change of the cluster. It has no idempotency id, so it is not sent again after an unknown outcome."""
+    """Build the call for an admin request that changes the cluster, such as removing a node.
+
+    It has no idempotency id, so it is not sent again after an unknown outcome.
+    """
     return Call(request, parse_document, mutation=True, resendable=False, at_leader=True)
 
 

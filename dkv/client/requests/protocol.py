@@ -1,7 +1,8 @@
 """Requests and replies, and the parsers that turn a reply into a value or a typed error. Does no I/O.
 
-Invariant: an error reply has the outcome ``unknown`` unless it is a redirect, or is in dkv's error format and its
-``outcome`` or ``code`` means ``not_applied``. A malformed body is never accepted as an answer, whatever the status.
+Invariant: an error reply counts as ``not_applied`` in only two cases. Either it is a redirect, or it is in dkv's error
+format and its ``outcome`` or ``code`` says so. Any other error reply has the outcome ``unknown``. A malformed body is
+never accepted as an answer, whatever the status.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ from dkv.protocol.error_body import parse_error
 T = TypeVar("T")
 
 REPLY_BYTES_MAX = 256 * 1024 * 1024
-"""The largest reply accepted. A batch of a hundred gets of 1 MiB fits, and this client cannot ask for more."""
+"""The size limit for a reply. It is enough for the largest legitimate reply, such as a hundred values of 1 MiB."""
 
 REDIRECTS = frozenset({307, 308})
-"""The redirects that promise that the request was not processed. Other 3xx statuses change a POST's method."""
+"""The redirect statuses that the client follows. They guarantee that the request was not processed.
+
+Other 3xx statuses are not followed, because they would turn a POST into a GET.
+"""
 
 
 _OF_AN_OUTAGE = frozenset({408, 429, *range(500, 600)})
@@ -30,7 +34,10 @@ _OF_AN_OUTAGE = frozenset({408, 429, *range(500, 600)})
 
 
 class Overloaded(DkvError):
-    """An error that no node sends; a full queue is reported as ``Busy``. It is kept for programs that catch it."""
+    """An error class that is never raised, and is kept only for programs that still catch it.
+
+    Nodes report a full queue as ``Busy``.
+    """
 
     code = "OVERLOADED"
     status = 503
@@ -70,8 +77,10 @@ class Garbage(ValueError):
 
 
 Value = str | Any
-"""A key's value: text, or ``bytes`` if bytes were stored. The type has ``Any`` in place of ``bytes``, so that programs
-which store only text need not narrow it for their type checker.
+"""The type of a key's value: ``str``, or ``bytes`` if bytes were stored.
+
+It is declared with ``Any`` instead of ``bytes``. So a program that stores only text can use a value as a ``str``
+without a cast.
 """
 
 
@@ -81,8 +90,8 @@ class Answer(msgspec.Struct, frozen=True):
     - ``val``: the value; None for a missing key and for a delete.
     - ``revision``: grows with each write of this key.
     - ``found``: whether the key had a value.
-    - ``is_lost``: the value that this command read cannot be returned. Its transaction was sent again after a lost
-      reply, the stored answer holds no values, and the key has changed since.
+    - ``is_lost``: this get was part of a transaction, and its value cannot be returned. That happens if the first reply
+      was lost, and the key changed before the retry. The cluster stores no values for answering retries.
     - ``created``, ``ttl``: set only if asked for; see ``Row``.
     """
 
@@ -174,7 +183,10 @@ def parse_txn(reply: Reply, then: int, otherwise: int) -> tuple[bool, list[Answe
 
 
 def parse_answers(reply: Reply, size: int) -> list[Answer | DkvError]:
-    """Parse the answers to a batch of ``size`` commands. A refused command gives an error *in* the list."""
+    """Parse the reply to a batch of ``size`` commands into a list with one item for each command.
+
+    A failed command does not raise. Its item is the ``DkvError`` instead of an ``Answer``.
+    """
     try:
         return [_parse_result(row) for row in _of_size(_results.decode(reply.body), size)]
     except _UNREADABLE as error:
@@ -210,7 +222,7 @@ def _parse_result(row: dict[str, Any]) -> Answer | DkvError:
 
 
 def parse_absence(reply: Reply) -> Answer | None:
-    """Return ``ABSENT`` if the refusal means a missing key, and None for any other."""
+    """Return the answer ``ABSENT`` if this error reply only says that the key is missing, and otherwise None."""
     return ABSENT if parse_refusal(reply).error.code == "KEY_NOT_FOUND" else None
 
 
@@ -257,10 +269,12 @@ def parse_refusal(reply: Reply) -> Refusal:
 
 
 def garbled(reply: Reply, why: str) -> Refusal:
-    """Return a retryable ``Refusal`` for a reply that cannot be parsed. ``why`` completes the message "The reply is …".
+    """Return a retryable ``Refusal`` for a reply that cannot be parsed.
 
-    The error's ``__cause__`` is ``Garbage``, unless the status suggests that the reply is a proxy's error page about an
-    outage.
+    ``why`` describes the problem, and completes the message "The reply is …".
+
+    The error normally gets ``Garbage`` as its ``__cause__``, which marks the reply as malformed. It does not if the
+    status is one with which proxies report an outage, such as 502.
     """
     error = InternalError(f"The reply (status {reply.status}) is {why}: is this the address of a dkv node?")
     if reply.status not in _OF_AN_OUTAGE:

@@ -1,8 +1,10 @@
 """A client's copy of a sharded cluster's routing table (``/v1/shards``), and when to fetch it again. Does no I/O.
 
-Each key belongs to a *slot*, and each slot to a Raft group. For each slot, the copy has the leader and the nodes
-without a replica. It only saves hops: nodes check which group owns a slot, so an outdated copy costs a redirect, and
-never causes a wrong answer.
+Each key belongs to a hash *slot*, and each slot to a Raft group. For each slot, the copy says which node leads its
+group, and which nodes have no replica of that group.
+
+The copy is only an optimisation. Nodes check for themselves which group owns a slot, so an outdated copy costs a
+redirect, and never causes a wrong answer.
 """
 
 from __future__ import annotations
@@ -44,12 +46,14 @@ class Routes:
     def __init__(self) -> None:
         self.is_sharded = False
         self.leaders: dict[int, str] = {}
-        """The leader's address for each slot. It is not kept by group, because a redirect does not say whether the slot
-        has moved to another group or the group has a new leader.
+        """The address of the leader for each hash slot.
+
+        This is stored per slot rather than per Raft group, so that a redirect can update it. A redirect does not say
+        whether the slot has moved to another group, or its group has a new leader.
         """
         self.without_replica: dict[int, frozenset[str]] = {}
         self.changes = 0
-        """How often a new table has named a leader that the previous one did not."""
+        """The number of leader changes that the client has noticed by fetching a new routing table."""
         self._groups: list[int] = []
         self._named: dict[int, _Leader] = {}
         self._version = 0
@@ -58,7 +62,10 @@ class Routes:
         self._asked_at = -math.inf
 
     def group_of(self, slot: int | None) -> int:
-        """Return the group of ``slot``, or 0 while there is no table. A cluster that is not sharded has one group."""
+        """Return the Raft group that owns the hash slot ``slot``, or 0 if the routing table has not been fetched yet.
+
+        ``slot`` is None in a cluster that is not sharded. The result is then its only group.
+        """
         if slot is None:
             return HOME
         return self._groups[slot] if self._groups else 0
@@ -73,16 +80,18 @@ class Routes:
                 self._source = node
 
     def forget(self, slot: int, node: str) -> None:
-        """Record that ``node`` did not serve the slot. The routing table is then fetched again, even if its version is
-        unchanged.
+        """Record that ``node`` did not serve a request for ``slot``, so the routing table must be out of date.
+
+        The table is then fetched again, even if the cluster still reports the same version for it.
         """
         self._is_stale = True
         if self.leaders.get(slot) == node:
             del self.leaders[slot]
 
     def take_source(self, now: float) -> str | None:
-        """Return the node from which to fetch a new routing table, or None if no fetch is due. Only one caller gets the
-        node.
+        """Return the node from which to fetch a new routing table, or None if no fetch is due.
+
+        The caller must then do the fetch, because later callers get None.
         """
         if self._source is None or now < self._asked_at + RENEW_S:
             return None
@@ -92,10 +101,11 @@ class Routes:
         return source
 
     def adopt(self, body: bytes, known: Collection[str]) -> None:
-        """Replace the table with the one in a reply to ``GET /v1/shards``. An invalid ``body`` is ignored.
+        """Replace the routing table with the one in a reply to ``GET /v1/shards``. An invalid ``body`` is ignored.
 
-        If none of the leaders' addresses is among the client's ``known`` ones, the client is behind a load balancer or
-        a forwarded port. It may be unable to reach those addresses, so it does not use them.
+        ``known`` has the addresses that the client uses. If no leader in the table has one of them, the client must be
+        behind a load balancer or a forwarded port. It then ignores the table's addresses, since it may be unable to
+        reach them.
         """
         try:
             table = msgspec.json.decode(body, type=_Table)

@@ -45,7 +45,11 @@ class _Found(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """One page of a scan. ``next`` is the token for the next page, and ``token`` the one from which to watch."""
+    """One page of a scan.
+
+    ``next`` is the token with which to request the next page. ``token`` is a position from which a watch can follow the
+    changes after this page.
+    """
 
     items: list[_Found]
     next: str | None
@@ -81,7 +85,10 @@ _decode = msgspec.json.Decoder(Page).decode
 
 
 def parse_page(reply: Reply, *, keys_only: bool) -> Page:
-    """Parse a page. Raises ``Garbage``, also if a value is missing."""
+    """Parse the reply with one page of a scan.
+
+    Raises ``Garbage`` if the reply is malformed, or if a key has no value although values were asked for.
+    """
     try:
         page = _decode(reply.body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -137,10 +144,10 @@ def _query(**parameters: str | int) -> str:
 
 
 class Paging(Generic[T]):
-    """The position of a scan.
+    """The progress of a scan: it builds the request for each page, and takes in the reply.
 
-    In a snapshot scan, ``node`` is the node that keeps the snapshot; otherwise it is None. ``token`` is the watch token
-    of the last ``Page``.
+    In a snapshot scan, ``node`` is the node that keeps the snapshot; otherwise it is None. ``token`` is the position
+    from which a watch can follow the changes after the last page.
     """
 
     def __init__(
@@ -218,10 +225,10 @@ class Paging(Generic[T]):
 
 
 class OpenScans:
-    """Tracks one client's snapshot scans.
+    """Tracks one client's unfinished snapshot scans, so that their snapshots can be freed.
 
-    A node keeps only a few snapshots. So the client closes the scans that a program has left unfinished. It does so
-    before it starts the next snapshot scan, and when it is closed.
+    A node keeps only a few snapshots, and a program may abandon a scan halfway. So the client frees the snapshots of
+    abandoned scans before it starts another snapshot scan, and when it is closed.
     """
 
     def __init__(self) -> None:
@@ -255,7 +262,10 @@ class Scan(Iterator[T]):
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
         self._fetched: dict[Iterator[T], Done[Page]] = {}
-        """Holds the fetched page that follows ``_items``, until that page's items have replaced ``_items``."""
+        """A page that has been fetched, but whose items are not in ``_items`` yet. Its key is the previous ``_items``.
+
+        Keeping it here lets the scan continue with the same page after an interruption, such as Ctrl-C.
+        """
 
     @property
     def token(self) -> str | None:

@@ -14,13 +14,16 @@ from dkv.errors import DkvError
 T = TypeVar("T")
 
 CONNECT_TIMEOUT_S = 1.0
-"""The timeout for connecting: a host that is switched off must not use up the time that the others need."""
+"""The timeout for opening a connection.
+
+It is short, so that a host that is switched off leaves the call enough time to try other nodes.
+"""
 
 REPLY_S = 0.3
 """The time that a long poll needs in addition to its wait, for the node's final read and the reply's way back."""
 
 LATE_POLL_SHARE = 0.6
-"""If a long poll lacks the time for its full wait and reply, the node gets this fraction of the remaining time."""
+"""If a call has too little time left for a whole long poll, the node must answer within this fraction of that time."""
 
 TIMED_OUT = "timed out"
 """The ``reason`` of a request whose time is over."""
@@ -53,10 +56,11 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send ``request`` to ``node`` (``host:port``), and report the ``Reply`` or ``Failed`` within ``timeout_s``.
+    """A step of a call: the client is to send ``request`` to ``node`` (``host:port``).
 
-    Requests for the same Raft ``group`` and ``queue`` (see ``Call.queue``) may share a connection. ``group`` is 0 if it
-    is unknown, or if the request must not share one.
+    The client must report a ``Reply`` or ``Failed`` within ``timeout_s``. Requests for the same Raft ``group`` and
+    ``queue`` (see ``Call.queue``) may be pipelined on one connection. ``group`` is 0 if it is unknown, or if the
+    request must not be pipelined.
     """
 
     node: str
@@ -79,18 +83,20 @@ class Send(msgspec.Struct, frozen=True):
     cluster: str = ""
     """If given, send the request only on a connection whose node has named this cluster (``foreign_nodes``)."""
     wait_s: float = 0.0
-    """How long the request asks the node to wait."""
+    """How long the node may hold this request while it waits for a key or a lock."""
     takes_kept_connection: bool = True
-    """Whether the request may reuse an idle connection. False for a probe, which closes its connection afterwards.
+    """Whether the request may reuse an idle connection.
 
-    Probes are sent when a node is slow, and replacing the closed connection to that node would be slow too.
+    It is False for the client's background requests (*probes*), because they close their connection afterwards. Probes
+    are sent when a node is slow, which is when replacing a good connection to it would be slow too.
     """
 
     def request_within(self, left_s: float) -> Request:
-        """Return the request to write when ``left_s`` of the timeout is left.
+        """Return the request to send, given that only ``left_s`` of its timeout is left.
 
-        A long poll that is a retry, or has waited for its connection, may lack the time for its whole wait. It then
-        gets a shorter ``X-DKV-Timeout``, so that the node answers in time and is not taken for unresponsive.
+        Only a long poll is ever adjusted. After a retry or a wait for a connection, it may lack the time for its whole
+        wait. It then gets a shorter ``X-DKV-Timeout``, so that the node answers in time and is not mistaken for
+        unresponsive.
         """
         if not self.wait_s or left_s >= self.wait_s + REPLY_S:
             return self.request
@@ -104,7 +110,11 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Send nothing for ``seconds``. Wake the operation after ``wake_s`` if that is sooner, or when a request ends."""
+    """A step of a call: the client is to send nothing for ``seconds``.
+
+    The wait ends early if an open request ends. If ``wake_s`` is shorter than ``seconds``, the client calls
+    ``Operation.wake`` after ``wake_s``.
+    """
 
     seconds: float
     wake_s: float = math.inf

@@ -18,7 +18,10 @@ Prefixes = str | Iterable[str]
 
 
 class TokenInfo(msgspec.Struct, frozen=True):
-    """A token's name and rights. ``fingerprint`` is the start of its SHA-256, by which a node's log names it."""
+    """An access token's name and rights.
+
+    ``fingerprint`` is the beginning of the token's SHA-256 hash. Nodes use it to refer to the token in their logs.
+    """
 
     name: str
     read: tuple[str, ...]
@@ -53,7 +56,11 @@ def _rights(read: Prefixes, write: Prefixes, admin: bool) -> dict[str, Any]:
 
 
 def _prefixes(given: Prefixes) -> list[str]:
-    """Validate prefixes. A single string is one prefix; iterating over its letters would grant far too much."""
+    """Validate one key prefix or several, and return them as a list.
+
+    A single string counts as one prefix. Iterating over it would make each letter a prefix, and grant far too many
+    rights.
+    """
     return [arguments.text("prefix", each) for each in ([given] if isinstance(given, str) else given)]
 
 

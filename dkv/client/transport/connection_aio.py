@@ -3,8 +3,8 @@
 ``pool_aio`` creates the connections. An *exchange* is a request together with its outcome. Each has its own deadline,
 and can time out without ending the others. Replies come in the order of the requests.
 
-Invariant: ``NOT_SENT`` is reported in only two cases. Either the request was never written, or it was pipelined behind
-a request whose reply said ``Connection: close``, so that the node has not served it.
+Invariant: a failed request is reported as ``NOT_SENT`` only if the node certainly has not served it. Either the request
+was never written, or it was pipelined behind a request whose reply said ``Connection: close``.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from dkv.runtime.certificates import explain
 _NEVER: Final = float("inf")
 
 FLUSH_S: Final = 0.002
-"""The delay before a half-close, so that the request is written first.
+"""How long to wait before closing a connection's sending side, so that the request has been written by then.
 
-uvloop writes at the end of a pass of the event loop, and a timer of this length fires after that.
+uvloop writes buffered data only at the end of a pass of the event loop. A timer of this length fires after that.
 """
 
 REQUESTS_PER_WRITE: Final = 16
@@ -36,9 +36,10 @@ So the node already works on them while the client builds the next ones.
 """
 
 CLOSED_AFTER_PING: Final = Failed(Failure.NOT_SENT, "the server hung up")
-"""The outcome of a request whose connection was closed after the preceding ping had confirmed the right cluster.
+"""The failure of a request whose connection was closed before it could be sent.
 
-That happens behind a proxy that accepts only one request on each connection.
+On a new connection, the client first sends a *ping* request to check that the node is in the right cluster. A proxy
+that allows only one request per connection closes the connection after that ping.
 """
 
 
@@ -55,8 +56,9 @@ class Exchange:
         self.deadline = deadline
         self.data = b""
         self.is_over = False
-        """Whether the exchange has an outcome or was abandoned. Abandoning it does not affect others on its
-        connection.
+        """Whether this request has ended, or its caller has stopped waiting for it.
+
+        A request that its caller abandons does not affect other requests on the same connection.
         """
         self.outcome: Reply | Failed | None = None
         self.waiter: asyncio.Future[None] | None = None
@@ -144,7 +146,10 @@ class Connection(asyncio.Protocol):
         self.fail("the client was closed")
 
     def fail(self, reason: str, sent: Failure = Failure.LOST) -> None:
-        """Close the connection. Exchanges that were sent end with the failure ``sent``, others with ``NOT_SENT``."""
+        """Close the connection, and fail all its open requests.
+
+        Requests that were already written get the failure given in the argument ``sent``. The others get ``NOT_SENT``.
+        """
         self.is_open = False
         self.is_closed = True
         while self._sent:

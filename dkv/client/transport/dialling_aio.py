@@ -12,7 +12,7 @@ from dkv.client.transport import lookups, trust
 from dkv.client.transport.http1 import Target
 
 NEXT_ADDRESS_S = 0.25
-"""The delay before a name's next address is tried as well (RFC 8305)."""
+"""If a host name has several addresses, the next one is tried in parallel after this delay (RFC 8305)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,9 +25,10 @@ class Dialler:
     make_socket: SocketFactoryType
 
     async def dial(self, protocol: asyncio.Protocol, target: Target, deadline: float | None, connect_s: float) -> None:
-        """Look the node up, and connect ``protocol`` by ``deadline``. ``connect_s`` counts from the end of the lookup.
+        """Resolve the host name of ``target``, and connect ``protocol`` to it.
 
-        Raises ``OSError``, or ``ValueError`` for an invalid host name.
+        ``deadline`` limits both steps together, and ``connect_s`` limits the connecting alone. Raises ``OSError``, or
+        ``ValueError`` for an invalid host name.
         """
         loop = asyncio.get_running_loop()
         left_s = None if deadline is None else deadline - loop.time()

@@ -23,9 +23,9 @@ _USUAL_NAMES: Final = {
         invitations.HEADER,
     )
 }
-"""Maps the raw names of the headers that every reply has to their lower-case strings.
+"""Maps the names of the usual reply headers, as received in bytes, to lower-case strings.
 
-Looking a name up is cheaper than decoding it, converting it to lower case and hashing the result.
+Looking a name up here is cheaper than decoding it, converting it to lower case and hashing the result.
 """
 
 
@@ -68,10 +68,11 @@ def _feed(parser: httptools.HttpResponseParser, data: bytes) -> Exception | None
 
 
 class ReplyStream:
-    """Collects the replies of one connection. The parser calls the methods that begin with ``on_``.
+    """Parses the replies that arrive on one connection. The ``on_`` methods are callbacks for the HTTP parser.
 
     ``keeps_alive`` says whether the connection can take another request. ``is_closed_in_order`` says that the last
-    reply announced the closing of the connection, so no request pipelined after it was served (RFC 9112 §9.6).
+    reply had ``Connection: close``, which guarantees that the node has served no request pipelined after it (RFC 9112
+    §9.6).
     """
 
     def __init__(self, body_bytes_max: int = REPLY_BYTES_MAX) -> None:
@@ -110,7 +111,10 @@ class ReplyStream:
         return self._headers
 
     def close(self) -> None:
-        """Break the reference cycle with the parser, since load generators run without the cycle collector."""
+        """Break the reference cycle between this object and its parser.
+
+        That is needed because dkv's load generators turn off Python's cycle collector.
+        """
         self._parser = None
 
     def _parse(self, data: bytes) -> None:

@@ -4,8 +4,8 @@
 loop's executor is not used, since the program's own jobs may fill it. Every new connection looks its name up again, so
 a changed address is seen at once. The cached last answer is used only if the name server is slow or down.
 
-Nothing here takes a lock that another caller needs, so it is safe in signal handlers and forked children. Two callers
-that race start two lookups, which is harmless.
+No lock is shared between callers, so this module is safe in signal handlers and forked children. At worst, two
+concurrent callers start two lookups of the same name, which is harmless.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ Addresses = Sequence[tuple[Any, Any, int, str, Any]]
 """A result of ``socket.getaddrinfo``."""
 
 LAST_ANSWER_AFTER_S: Final = 0.1
-"""How long a caller waits for a lookup before it uses an earlier answer. A healthy name server takes a few ms."""
+"""If a name lookup takes longer than this, the cached result of the previous lookup is used.
+
+A healthy name server takes a few milliseconds.
+"""
 
 LOOKUP_S_MAX: Final = 60.0
 """The longest wait for a lookup. The system's resolver gives up after 30 s by default: three servers, 2 × 5 s each."""
 
 NAMES_MAX: Final = 256
-"""How many names have their last answer cached: enough for four clients with ``nodes.NODES_MAX`` addresses each."""
+"""The size of the cache of name lookups. It is enough for four clients with the maximum number of addresses each."""
 
 
 class Lookup:

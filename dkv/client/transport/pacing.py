@@ -24,43 +24,50 @@ if TYPE_CHECKING:
 
 PERMITS: Final = 16
 PERMIT_S_MIN: Final = 0.016
-"""The number of permits to connect to each node, and the minimum time between two uses of the same permit.
+"""Limits on opening connections for waits and watches to one node.
 
-Together they allow at most 1,000 connections a second, which fit into a node's accept queue even if the node stalls for
-that second. A slow core makes a hundred TLS handshakes a second, so the concurrent handshakes with five nodes still end
-within the timeout for connecting.
+At most ``PERMITS`` connections are opened at a time, and each attempt counts for at least ``PERMIT_S_MIN``. That allows
+at most 1,000 connections a second, which fit into a node's accept queue even if the node stalls for that second.
+
+``PERMITS`` is also low enough for TLS. A slow core makes a hundred handshakes a second, so concurrent handshakes with
+five nodes still end within the timeout for connecting.
 """
 
 PERMIT_WAIT_SHARE: Final = 0.75
-"""The fraction of its timeout for which a request waits for a permit to connect.
+"""The fraction of its timeout that a wait or watch may spend queueing for its turn to open a connection.
 
 The remainder is for connecting and for the answer.
 """
 
 SPARE_FILES_SHARE: Final = 0.125
 SPARE_FILES_MAX: Final = 256
-"""The part of the process's limit of open files that waits and watches must leave free for other calls and renewals."""
+"""How many file descriptors waits and watches must leave free, so that other calls and renewals can still connect.
+
+It is the fraction ``SPARE_FILES_SHARE`` of the process's limit of open files, but at most ``SPARE_FILES_MAX``.
+"""
 
 FEW_REQUESTS: Final = 4
-"""A client with at most this many open requests skips the check for spare file descriptors.
+"""A client with at most this many open requests does not check whether the process is short of file descriptors.
 
-This many requests to each of five nodes leave spare descriptors even if the process's limit is only 256.
+So few requests cannot cause a shortage, even with five nodes and a limit of only 256 descriptors.
 """
 
 
 class NoPermit(OSError):
-    """A wait or a watch did not get the client's own permit to connect in time. The node is not at fault."""
+    """A wait or a watch has timed out in the client's own queue for opening connections. The node is not at fault."""
 
     def __init__(self) -> None:
         super().__init__("too many of its waits and watches are connecting")
 
 
 def check_spare_files(requests: int) -> None:
-    """Raise ``OSError`` if the only free file descriptors are those that are reserved for short calls and renewals.
+    """Raise ``OSError`` if the process has so few free file descriptors that a wait or a watch must not take one.
 
-    The check opens a new descriptor and looks at its number, which is always the lowest free one. It is skipped if
-    ``requests`` is at most ``FEW_REQUESTS``, since it is then the program, not the client, that has used up the
-    descriptors.
+    The last descriptors are kept for short calls and renewals. To see how many are in use, this opens a new descriptor,
+    which always gets the lowest free number.
+
+    ``requests`` is the number of the client's open requests. If it is at most ``FEW_REQUESTS``, the check is skipped,
+    since any shortage is then caused by the rest of the program.
     """
     if requests <= FEW_REQUESTS:
         return
@@ -71,9 +78,9 @@ def check_spare_files(requests: int) -> None:
 
 
 class Permits:
-    """The permits that threads need to open connections for waits and watches to one node.
+    """Limits how many threads open connections for waits and watches to one node at the same time.
 
-    Each permit is a plain lock, because a semaphore can deadlock a signal handler.
+    It works like a semaphore, but is built from plain locks, because a real semaphore can deadlock in a signal handler.
     """
 
     def __init__(self) -> None:
@@ -103,7 +110,7 @@ class Permits:
 
 
 class AsyncPermits:
-    """The permits that the tasks of one event loop need to open connections for waits and watches to one node."""
+    """Limits how many tasks of one event loop open connections for waits and watches to one node at the same time."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         import asyncio  # Imported here to keep the blocking client's import fast.

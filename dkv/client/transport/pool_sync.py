@@ -37,11 +37,13 @@ READ_BYTES = 64 * 1024
 
 IDLE_PER_NODE_MAX = 32
 IDLE_MAX = 256
-"""The limits on idle connections. ``IDLE_MAX`` is a quarter of the usual limit of open files.
+"""The limits on idle connections.
 
-The pool keeps up to ``IDLE_MAX`` idle connections in total. Beyond that, it keeps ``IDLE_PER_NODE_MAX`` for each node.
-The limits are generous because a write on a new connection also costs a ping. Many threads that had to reconnect would
-prolong the stall of a slow node.
+The pool closes an idle connection only if it has more than ``IDLE_MAX`` in total, and more than ``IDLE_PER_NODE_MAX``
+to that connection's node. ``IDLE_MAX`` is a quarter of the usual limit of open files.
+
+The limits are generous because reconnecting is expensive: a write on a new connection needs an extra request that
+checks the node's cluster. And if many threads had to reconnect, they would prolong the stall of a slow node.
 """
 
 SOCKET_S_MAX = 1e6
@@ -51,19 +53,20 @@ BUFFERED_BYTES = 64 * 1024
 """A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
 
 SENDER_GRACE_S = 0.05
-"""How long past its deadline a caller waits for the helper thread that connects and sends its request.
+"""How long a call waits beyond its deadline for the helper thread that is connecting and sending its request.
 
-In that time the thread can report why it could not connect, or that it sent only a part of the request. Without that
-report, the timeout would mean an unknown outcome.
+In that time the thread can report that it could not connect, or that it sent only a part of the request. The call then
+knows that nothing was applied. Without that report, the outcome would be unknown.
 """
 
 THREAD_POLL_S = 0.002
 THREAD_POLL_S_MAX = 0.025
 THREAD_POLL_SHARE = 0.25
-"""The interval at which a caller that waits on sockets checks whether a helper thread has sent another of its requests.
+"""The interval at which a call checks on a helper thread that is connecting and sending one of its requests.
 
-It is the fraction ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the minimum and maximum
-above.
+The call has to poll, because it is waiting on the sockets of its other requests meanwhile. The interval is the fraction
+``THREAD_POLL_SHARE`` of the time that the thread has taken so far, but at least ``THREAD_POLL_S`` and at most
+``THREAD_POLL_S_MAX``.
 """
 
 
@@ -117,8 +120,10 @@ class Connection:
         return replies[0]
 
     def ping(self, exchange: Exchange) -> Reply | Failed | None:
-        """Ask the node which cluster it belongs to. Return None if the exchange's request may be sent, and else its
-        outcome.
+        """Check that this connection leads to the right cluster, by sending a ping request.
+
+        Return None if the real request, ``exchange``, may now be sent. Otherwise return the reply or failure to report
+        for it.
         """
         outcome: Reply | Failed | None = self.send(foreign_nodes.ping(exchange.send), exchange.deadline)
         while outcome is None and not exchange.is_abandoned and (left_s := exchange.deadline - time.monotonic()) > 0:
@@ -182,8 +187,10 @@ class Exchange:
         """
         self.is_abandoned = False
         self.may_be_sent = False
-        """Whether sending has begun. If it has not begun by the deadline, ``Connection.send`` refuses, so nothing is
-        sent.
+        """Whether the client has begun to send this request.
+
+        If this is still false at the deadline, the request is certainly never sent, because ``Connection.send`` refuses
+        to start after the deadline.
         """
 
 
@@ -199,8 +206,8 @@ class Pool:
         self._lock = interruptible(_thread.RLock())
         """Guards the pool. It is reentrant, because a signal handler may make a call in the thread that holds it.
 
-        It is the interpreter's native lock, which is cheaper than gevent's. Greenlets need no lock of their own,
-        because no code waits while it holds this one.
+        Even under gevent it is the interpreter's native lock, which is cheaper than gevent's. That is safe because no
+        code waits while holding it, so no other greenlet can run meanwhile.
         """
         self._closed = False
         self.tls: ssl.SSLContext | None = None
@@ -208,9 +215,10 @@ class Pool:
         """Whether an exchange's timeout begins again whenever a part of its reply arrives."""
 
     def reset_after_fork(self) -> None:
-        """In a forked child, drop the parent's connections, and the lock that a thread of the parent may hold.
+        """In a forked child, close the inherited connections, and replace the pool's lock.
 
-        Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
+        The lock may have been held by a thread of the parent. Connections in use are closed too, because the parent's
+        greenlets keep running in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
         self._lock = interruptible(_thread.RLock())
@@ -254,7 +262,10 @@ class Pool:
         self._send(exchange)
 
     def next_end(self, exchanges: list[Exchange], timeout_s: float) -> tuple[Send, Reply | Failed] | None:
-        """Wait until one of ``exchanges`` ends, and take it out of the list; None after ``timeout_s``."""
+        """Wait until one of ``exchanges`` ends, remove it from the list, and return its request and outcome.
+
+        Returns None if none ends within ``timeout_s``.
+        """
         if not exchanges:
             time.sleep(timeout_s)
             return None
@@ -370,8 +381,9 @@ class Pool:
                 self._release(exchange)
 
     def _release(self, exchange: Exchange) -> None:
-        """Return the exchange's connection to the pool, or close it. If a helper thread is still sending, it does this
-        later.
+        """Return a finished request's connection to the pool, or close it.
+
+        If a helper thread is still sending the request, that thread releases the connection when it is done.
         """
         exchange.is_abandoned = True
         if exchange.sending is not None:

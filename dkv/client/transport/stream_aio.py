@@ -13,9 +13,9 @@ from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.runtime.certificates import explain
 
 UNREAD_BYTES_MAX: Final = 128 * 1024
-"""With more unread bytes than this, the socket is not read, so that a slow consumer slows the node's sending.
+"""The limit for received data that the consumer has not taken yet. Above it, the client stops reading the socket.
 
-One read of the socket may exceed the limit by 256 KiB.
+So a slow consumer slows down the node's sending. A single read of the socket may exceed the limit by 256 KiB.
 """
 
 
@@ -55,7 +55,10 @@ class Stream(asyncio.Protocol):
         return self._reply.whole()
 
     def close(self, reason: str = "the client was closed") -> None:
-        """Abort the connection. Idempotent. An orderly end of TLS would wait up to 30 s for the node."""
+        """Abort the connection. Idempotent.
+
+        The connection is not closed gracefully, because a TLS shutdown would wait up to 30 s for the node.
+        """
         transport = self._transport
         self._transport = None
         self._failure = self._failure or reason

@@ -18,7 +18,10 @@ It is far more than the CPU time of a handshake, even on a busy machine.
 """
 
 REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
-"""The names of the threads that the exit waits for. Each ends with its request, renewal or ``on_lost`` callback."""
+"""The names of the background threads for which the process waits at exit.
+
+They are short-lived: each ends when its request, renewal or ``on_lost`` callback is done.
+"""
 
 _has_used_tls = False
 

@@ -1,8 +1,8 @@
 """Decides whether a client uses TLS and which authorities it trusts, and reloads their file when it changes.
 
-An ``SSLContext`` cannot forget an authority, so a changed file is loaded into a new context. A client keeps the context
-that ``tls_for`` gave it, and calls ``newest`` on it to get the context with which to connect. So a context may be
-handed from one client to another.
+An ``SSLContext`` cannot forget an authority, so a changed file is loaded into a new context. A client still keeps the
+original context from ``tls_for``. Before each connection, it calls ``newest(context)`` to get the current replacement.
+So a context that is passed on to another client gets reloaded there too.
 """
 
 from __future__ import annotations
@@ -74,10 +74,10 @@ def newest(tls: ssl.SSLContext) -> ssl.SSLContext:
 
 
 def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
-    """Reload the file of authorities if it has changed, after the context ``failed`` could not verify a node.
+    """After a node's certificate could not be verified, reload the CA file if it has changed.
 
-    Returns whether there is a newer context with which to try again. A file that is missing or half written leaves the
-    old authorities in use.
+    ``failed`` is the TLS context with which the verification failed. Returns whether there is now a newer context with
+    which to try again. If the file is missing or half written, the old authorities stay in use.
     """
     source = _sources.get(tls)
     if source is not None and (version := _version_of(source.path)) not in (None, source.version):

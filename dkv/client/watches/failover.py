@@ -33,22 +33,32 @@ TIMEOUT_S_MIN = 1.0
 TIMEOUT_S_MAX = 4.0
 """The bounds for the timeout of a *standby*, the second stream that a watch opens when its first seems dead.
 
-The timeout is short at first, as the second node may be dead too. It then doubles, to allow for slow links.
+The timeout starts at the minimum, because the second node may be dead too. It doubles after each unsuccessful round of
+all nodes, to allow for slow links.
 """
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX: Final = 4.0
-"""The bounds for the pause after a watch has tried each other node once. Jitter shortens a pause by up to one half."""
+"""The bounds for the pause that a watch makes when its node seems dead, and it has tried all other nodes in vain.
+
+Jitter shortens a pause by up to one half.
+"""
 
 CALM_S: Final = 5.0
-"""If a watch needs no other node for this long after a pause, its timeouts and pauses are reset to their minimum."""
+"""A watch's failover backoff is reset if the watch has not needed another node for this long.
+
+The time counts from the end of the last backoff pause. The reset returns both timeouts and pauses to their minimum.
+"""
 
 CHECK_S: Final = 0.05
-"""How often a watch's reader that waits on the first stream checks the second (standby) stream."""
+"""While a watch is opening a second stream at another node, it checks at this interval whether that has finished.
+
+It has to poll, because it is still waiting for data on its first stream.
+"""
 
 
 class Failover:
-    """Chooses the nodes and times for the second (*standby*) streams of one watch whose stream seems dead.
+    """Decides when and where a watch opens a second (*standby*) stream, if its current stream seems dead.
 
     Each call of ``choose`` must be followed by ``failed`` or ``end_round``.
     """

@@ -1,7 +1,8 @@
 """A *mirror*: a local copy of the keys under a prefix, which a scan loads and a watch keeps up to date.
 
-Invariant: a mirror's *snapshot* is never changed, only replaced by one with further whole batches. So readers need no
-lock. A replacement copies the snapshot once for all batches that have arrived together (``BatchReader``).
+Invariant: the mapping that readers see (the *snapshot*) is never modified. Changes are applied to a copy, which then
+replaces it. So readers need no lock, and never see only a part of an atomic write. To keep that cheap, one copy is made
+for all changes that have arrived together (``BatchReader``).
 
 ``_Copy`` has the state and the decisions. ``Mirror`` follows the cluster in a thread, and ``AsyncMirror`` in a task.
 """
@@ -37,9 +38,10 @@ if TYPE_CHECKING:
 Snapshot = Mapping[str, str | bytes]
 
 FIRST_SCANS_MAX: Final = 3
-"""The maximum number of scans when a mirror's ``with`` block is entered.
+"""How many times a mirror tries its initial scan when its ``with`` block is entered.
 
-A scan is retried if the node drops its snapshot, or the changes since that snapshot, before the mirror is loaded.
+The scan must be repeated if the node drops the scan's snapshot before the scan ends, or drops the later changes before
+the mirror's watch has begun.
 """
 
 RESCAN = Retry(base_s=0.2, max_s=10.0)
@@ -167,8 +169,9 @@ class _Copy(Mapping[str, str | bytes]):
         return self._end
 
     def _newer_than(self, seen: Snapshot) -> Snapshot | None:
-        """Return the current snapshot, or None if it is still ``seen``. Raise instead of returning None if the mirror
-        has ended.
+        """Return the mirror's current snapshot if it differs from ``seen``, and otherwise None.
+
+        If the snapshot is unchanged and the mirror has stopped updating, raise the error that stopped it.
         """
         snapshot = self.snapshot()
         if snapshot is not seen:

@@ -47,7 +47,9 @@ class _Standby:
     """
 
     def __init__(self, connect: Connect, resources: LoopResources, watches: int) -> None:
-        """``watches`` is the number of the client's watches."""
+        """Start connecting. ``watches`` is the number of the client's open watches, for the check of free file
+        descriptors.
+        """
         self._watches = watches
         self.node = connect.node
         self.stream = resources.stream()
@@ -121,10 +123,10 @@ class AsyncWatch:
         self._standby: _Standby | None = None
         self._ends_at = time.monotonic() + timeout_s
         self._is_served = False
-        """Whether any node has accepted the watch.
+        """Whether any node has ever accepted this watch.
 
-        If none has, the watch's timeout is extended by ``GRACE_S``, and its expiry raises an error instead of ending
-        the iteration.
+        That decides what happens when the watch's own timeout expires. If true, the iteration just ends. If false, the
+        watch tries for another ``GRACE_S``, and then raises an error.
         """
         self._first_used_at = math.inf
         self._reading = asyncio.Lock()
@@ -139,7 +141,10 @@ class AsyncWatch:
 
     @property
     def trouble(self) -> DkvError | None:
-        """An error if the watch may be behind, because it has been failing or silent for seconds; otherwise None."""
+        """An error that says why the watch may be missing recent changes, or None if it is healthy.
+
+        It is set once the watch has been failing, or has received nothing, for several seconds.
+        """
         with self._lock:
             if self._is_closed:
                 self._watching.end_silence()
@@ -187,8 +192,9 @@ class AsyncWatch:
         await self.aclose()
 
     def __del__(self) -> None:
-        """Close the connection if the program drops the watch, as after a ``break``. The event loop would
-        keep it open.
+        """Close the connection if the program drops the watch without closing it, as after a ``break``.
+
+        Otherwise the event loop would keep the connection open.
         """
         if self._response is not None:
             self._response.close_soon()
@@ -297,8 +303,9 @@ class AsyncWatch:
             raise refusal
 
     def _accept(self, stream: Stream, head: Reply) -> None:
-        """Switch to reading from ``stream``, unless its node's version is too old for this watch. Raises
-        ``WrongCluster``.
+        """Start reading the watch's events from ``stream``, which a node has just accepted. Raises ``WrongCluster``.
+
+        The stream is dropped instead if the node's version lacks a feature that this watch needs.
         """
         with self._lock:
             if self._watching.is_too_old(head):
@@ -312,8 +319,9 @@ class AsyncWatch:
         self._response = stream
 
     async def _read(self, response: Stream) -> None:
-        """Read until an event or a position arrives, or until the stream breaks or is replaced. A ping does not end the
-        read.
+        """Read from the stream until an event or a new resume position arrives, or the stream breaks or is replaced.
+
+        Pings from the node are skipped.
         """
         try:
             while self._response is response and not self._received:
@@ -336,9 +344,10 @@ class AsyncWatch:
                 self._drop_standby()
 
     async def _receive(self, response: Stream) -> bytes | None:
-        """Return the next bytes, or None if the watch has switched to a standby stream. Raises ``TimeoutError``.
+        """Return the next bytes of the stream. Raises ``TimeoutError``.
 
-        If a heartbeat becomes overdue during the wait, that is recorded.
+        If the stream stays silent, the watch may switch to a stream at another node meanwhile. The result is then None.
+        An overdue heartbeat is recorded, so that ``trouble`` reports it.
         """
         watching = self._watching
         began_at = time.monotonic()
@@ -359,13 +368,20 @@ class AsyncWatch:
         return None
 
     def _failover_in_s(self, quiet_s: float) -> float:
-        """Return the time until ``_fail_over`` has something to do."""
+        """Return the time until ``_fail_over`` must be called, to open or check a second stream at another node.
+
+        ``quiet_s`` is how long the current stream has been silent.
+        """
         if self._standby is not None:
             return 0.0 if self._standby.task.done() else CHECK_S
         return self._watching.standby_due_in_s(self._reader, quiet_s, self._clock())
 
     async def _fail_over(self) -> None:
-        """Open a standby stream at another node. If one has finished connecting, switch to it or drop it."""
+        """Take the next step in replacing a stream that seems dead.
+
+        The first step opens a second (*standby*) stream at another node. Once that attempt has ended, the watch
+        switches to the new stream or drops it.
+        """
         if self._standby is None:
             resources = await self._resources()
             with self._lock:

@@ -44,7 +44,11 @@ from dkv.runtime.certificates import explain
 READ_BYTES = 64 * 1024
 
 READ_S_MIN = 0.005
-"""The minimum timeout of a read. A program that was busy past the silence timeout still gets what arrived meanwhile."""
+"""The minimum timeout for reading from a watch's socket.
+
+A program may be busy for so long that the stream's timeout has passed. With this minimum, it still reads the data that
+arrived meanwhile.
+"""
 
 _NOTHING_RECEIVED = (TimeoutError, BlockingIOError, ssl.SSLWantReadError)
 """The exceptions that a socket raises when no data arrive within its timeout. The last two occur with a
@@ -53,7 +57,10 @@ timeout of 0.
 
 
 class _Batch(NamedTuple):
-    """The events of one read, each with its token. ``end_token`` is the position from which the stream continues."""
+    """The events that one read of the socket has delivered, each with its resume token.
+
+    ``end_token`` is the position from which the watch resumes after all of them.
+    """
 
     events: Iterator[tuple[str, WatchEvent]]
     end_token: str
@@ -64,7 +71,7 @@ def _left_s(deadline: float) -> float:
 
 
 def _request(sock: socket.socket, connect: Connect, response: StreamedReply, *, is_tls: bool) -> Reply:
-    """Send a watch's request, and read into ``response`` until its head is complete."""
+    """Send a watch's HTTP request, and read into ``response`` until the reply's status and headers have arrived."""
     sock.sendall(encoded(Target(connect.node, is_tls), Request("GET", connect.path, headers=connect.headers)))
     while response.head is None:
         response.feed(sock.recv(READ_BYTES))
@@ -79,7 +86,9 @@ class _Standby:
     """
 
     def __init__(self, connect: Connect, tls: ssl.SSLContext | None, permits: Permits, watches: int) -> None:
-        """``watches`` is the number of the client's watches."""
+        """Start connecting. ``watches`` is the number of the client's open watches, for the check of free file
+        descriptors.
+        """
         self._watches = watches
         self._tls = tls
         self.node = connect.node
@@ -111,11 +120,11 @@ class _Standby:
                 self.close()
 
     def close(self) -> None:
-        """Close the connection. If the connecting thread still uses it, only wake that thread, which then calls this
-        again.
+        """Close the connection.
 
-        A thread that uses a TLS socket is not woken, but left to time out, because ``shutdown`` would turn the
-        encryption off while the thread uses the socket.
+        If the connecting thread still uses the socket, that thread must close it. So this only wakes the thread by a
+        ``shutdown`` of the socket, and the thread then calls this method again. With TLS the thread is left to time out
+        instead, because ``shutdown`` would turn the encryption off while the socket is in use.
         """
         self._is_closed = True
         sock = self.sock
@@ -148,10 +157,11 @@ class Watch:
         timeout_s: float = math.inf,
         turns: Callable[[str], Permits] = lambda node: Permits(),
     ) -> None:
-        """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
+        """Create the watch and connect at once, so that it sees every write that is made after this call.
 
-        The watch closes itself after ``timeout_s``. ``turns`` returns the permits for connecting to a node. The
-        parameter keeps that name because it is part of a released API.
+        ``on_data`` is called whenever data has arrived. The watch closes itself after ``timeout_s``. ``turns`` returns
+        the limiter for new connections to a node (``Permits``). That parameter cannot be renamed, because it is part of
+        a released API.
         """
         self._on_data = on_data
         self._heard_at = 0.0
@@ -162,8 +172,9 @@ class Watch:
         self._tls = tls
         self._is_closed = False
         self._pause = threading.Lock()
-        """The watch sleeps by waiting on this lock, which ``close`` releases. An ``Event`` could deadlock in a signal
-        handler.
+        """A lock that serves as an interruptible sleep: the watch waits on it, and ``close`` releases it.
+
+        An ``Event`` is not used, because it could deadlock in a signal handler.
         """
         self._pause.acquire()
         self._reading = interruptible(threading.Lock())
@@ -175,9 +186,10 @@ class Watch:
         self._token = watching.token
         self._batch = _Batch(iter(()), watching.token)
         self._is_in_step = True
-        """False while bytes that were read from the socket may not have reached the parsers or ``_batch`` yet.
+        """Whether all bytes that were read from the socket have been parsed and stored.
 
-        An interruption during that time could lose them, so the connection is then dropped.
+        If Ctrl-C arrives while this is false, some bytes may be lost. The watch then drops the connection, and resumes
+        on a new one.
         """
         began_at = time.monotonic()
         self._ends_at = began_at + timeout_s + GRACE_S
@@ -206,7 +218,10 @@ class Watch:
 
     @property
     def trouble(self) -> DkvError | None:
-        """An error if the watch may be behind, because it has been failing or silent for seconds; otherwise None."""
+        """An error that says why the watch may be missing recent changes, or None if it is healthy.
+
+        It is set once the watch has been failing, or has received nothing, for several seconds.
+        """
         with self._lock:
             if self._is_closed:
                 self._watching.end_silence()
@@ -256,7 +271,7 @@ class Watch:
         self._drop_unless_reading()
 
     def _drop_unless_reading(self) -> None:
-        """Close the connection, unless a thread is reading; that thread closes it then."""
+        """Close the connection, unless another thread is reading from it. In that case the reading thread closes it."""
         if self._reading.acquire(blocking=False):
             try:
                 self._drop()
@@ -289,9 +304,10 @@ class Watch:
                 self._read(self._response)
 
     def _ask_or_note_silence(self, connect: Connect) -> None:
-        """Try to connect. If the attempt is interrupted while a heartbeat is overdue, record that the watch is silent.
+        """Try to connect to a node. If a signal handler interrupts that, still record an overdue heartbeat.
 
-        Otherwise a program that interrupts every attempt would never see one fail, and would never notice the outage.
+        A program may interrupt each attempt before it times out, for example with an alarm. It would then never see an
+        attempt fail, and without this record ``trouble`` would never report the outage.
         """
         try:
             self._ask(connect)
@@ -326,8 +342,9 @@ class Watch:
             raise refusal
 
     def _accept(self, response: StreamedReply, head: Reply) -> None:
-        """Switch to reading from ``response``, unless its node's version is too old for this watch. Raises
-        ``WrongCluster``.
+        """Start reading the watch's events from ``response``, which a node has just accepted. Raises ``WrongCluster``.
+
+        The stream is dropped instead if the node's version lacks a feature that this watch needs.
         """
         self._begin_reading(response)
         if self._watching.is_too_old(head):
@@ -354,10 +371,10 @@ class Watch:
             return dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
 
     def _read(self, response: StreamedReply) -> None:
-        """Read from the stream once, or take the next step of a failover.
+        """Read from the stream once. If the stream seems dead, take the next step in switching to another node.
 
-        The timeout counts from the last data received, so that a dead node is detected even if the program keeps
-        interrupting its wait.
+        The timeout counts from the last data received, not from this call. So a dead node is detected even if the
+        program keeps interrupting the read.
         """
         try:
             while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
@@ -384,13 +401,17 @@ class Watch:
         self._is_in_step = True
 
     def _failover_in_s(self) -> float:
-        """Return the time until ``_fail_over`` has something to do."""
+        """Return the time until ``_fail_over`` must be called, to open or check a second stream at another node."""
         if self._standby is not None:
             return 0.0 if self._standby.is_done else CHECK_S
         return self._watching.standby_due_in_s(self._reader, time.monotonic() - self._heard_at, self._clock())
 
     def _fail_over(self) -> None:
-        """Open a standby stream at another node. If one has finished connecting, switch to it or drop it."""
+        """Take the next step in replacing a stream that seems dead.
+
+        The first step opens a second (*standby*) stream at another node. Once that attempt has ended, the watch
+        switches to the new stream or drops it.
+        """
         standby = self._standby
         if standby is not None and not standby.is_done:
             return
@@ -423,7 +444,10 @@ class Watch:
             self._watching.drop_standby(self._clock())
 
     def _must_notice_silence(self) -> bool:
-        """Whether the reader must wake to record an overdue heartbeat, before the connection or the watch times out."""
+        """Whether the next read needs a shorter timeout, so that an overdue heartbeat is noticed and reported in time.
+
+        That is unnecessary if it was already reported, or if the connection or the watch would time out first.
+        """
         watching = self._watching
         if watching.is_silent or watching.late_s >= watching.silence_s:
             return False
@@ -447,19 +471,18 @@ class Watch:
         self._is_in_step = True
 
     def _late_left_s(self) -> float:
-        """Return the time until the heartbeat is overdue. It is 0 from then on, so that even the shortest read notices
-        it.
-        """
+        """Return the time until the node's next heartbeat counts as overdue, or 0 if it already does."""
         return _left_s(self._heard_at + self._watching.late_s)
 
     def _silence_left_s(self) -> float:
         return self._within(self._heard_at + self._watching.silence_s - time.monotonic())
 
     def _wait_for_bytes(self, sock: socket.socket, timeout_s: float) -> None:
-        """Wait for data without reading it, so that an interruption of an idle watch does not force a reconnect.
+        """Wait until the socket has data, without reading any.
 
-        With the TLS sockets of gevent and eventlet, the wait happens in the read instead, because ``select`` may not be
-        patched.
+        An interruption during a read forces a reconnect, but an interruption of this wait does not. With the TLS
+        sockets of gevent and eventlet, this does not wait, because ``select`` may not be patched. The following read
+        waits instead.
         """
         if self._tls is None:
             sock.settimeout(timeout_s)

@@ -51,30 +51,40 @@ _CLUSTER = cluster_header.HEADER.lower()
 SILENCE_S = 45.0
 """A watch's connection counts as dead after this long without data.
 
-The time is shorter if the node announces a short heartbeat interval, but never longer. Nodes of older versions announce
-no interval, and send a heartbeat every 15 s.
+This is the upper limit. If the node announces a short heartbeat interval, a shorter time is used. Nodes of older
+versions announce no interval, and send a heartbeat every 15 s.
 """
 
 HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
 
 HEARTBEATS_LATE = 1.5
-"""After this many heartbeat intervals without any data, a watch reports ``trouble``, but keeps its connection."""
+"""After this many heartbeat intervals without any data, a watch sets its property ``trouble`` to warn the program.
+
+It still keeps its connection.
+"""
 
 REPLACED_S = 10.0
-"""After a different cluster has answered, a watch keeps trying the unresponsive addresses for this long.
+"""How long a watch keeps looking for its own cluster, after a node of a different cluster has answered.
 
-Its own cluster may still be at one of them. After this time the watch raises ``ClusterReplaced``.
+Its own cluster may still be at an address that does not respond at the moment. After this time the watch raises
+``ClusterReplaced``.
 """
 
 TROUBLE_S = 2.0
-"""Failures that last this long are reported as ``trouble``. An election or the loss of one node takes less time."""
+"""A watch that has been failing for this long sets its property ``trouble`` to warn the program.
+
+An election or the loss of one node takes less time, and so causes no warning.
+"""
 
 WELL_S = 6.0
-"""A stream that lasts this long clears ``trouble``. A node that is cut off ends its streams within 4 s."""
+"""A watch clears its warning ``trouble`` once a stream has stayed open for this long.
+
+That proves that the stream's node is not cut off from the cluster, since such a node ends its streams within 4 s.
+"""
 
 AWAY_S = 300.0
-"""How long an interrupted watch looks for a node before it raises an error."""
+"""How long a watch that has lost its stream keeps trying to reconnect before it raises an error."""
 
 ATTEMPT_S = 5.0
 """The timeout for one node to accept a watch. The node may have to confirm its contact with a majority first, or catch
@@ -145,9 +155,10 @@ class BrokenStream(Exception):
 
 
 class StreamReader:
-    """Parses a stream of server-sent events into tokens and changes.
+    """Parses a watch's Server-Sent Events into changes and resume tokens.
 
-    ``end`` is the reason why the stream ended, and ``is_leaderless`` what the last ping said.
+    ``end`` is the reason that the node gave for ending the stream. ``is_leaderless`` is true if the node's last ping
+    said that it knows no leader.
     """
 
     def __init__(self) -> None:
@@ -156,9 +167,9 @@ class StreamReader:
         self.is_leaderless = False
 
     def feed(self, data: bytes) -> list[tuple[str, WatchEvent | None]]:
-        """Add received bytes, and return each completed event with its token. Raises ``BrokenStream``.
+        """Add received bytes, and return a ``(token, event)`` pair for each complete message. Raises ``BrokenStream``.
 
-        The event is None where the node only reports progress.
+        The event is None if the message only gives a newer position from which to resume.
         """
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > BLOCK_BYTES_MAX:
@@ -183,10 +194,12 @@ class StreamReader:
 
 
 class BatchReader(StreamReader):
-    """Returns only whole batches, so that a watch never resumes inside one.
+    """A stream parser that holds events back until all events of their atomic write (a batch) have arrived.
 
-    The batches of one ``feed`` are joined: only the last event lacks ``more``. So a reader that does some work after
-    each batch does it less often when it falls behind.
+    So a watch never resumes in the middle of a batch.
+
+    If one call of ``feed`` completes several batches, they are returned as a single batch: all events except the last
+    have ``more`` set. So a consumer that does some work after each batch does it less often when it falls behind.
     """
 
     def __init__(self) -> None:
@@ -246,10 +259,10 @@ class ClustersSeen:
             self._stranger_at = now
 
     def strangers(self, known: Collection[str], now: float) -> list[str]:
-        """Return the addresses at which another cluster has answered, if the watched cluster is known to be gone.
+        """If the watched cluster has been replaced, return the addresses at which another cluster answers.
 
-        Otherwise return an empty list. The watched cluster counts as gone once all of ``known`` have been tried without
-        finding it. Addresses that do not answer must have been tried for ``REPLACED_S``.
+        Otherwise return an empty list. The cluster counts as replaced once all ``known`` addresses have been tried, and
+        it was found at none. If some addresses do not answer, the watch must also have kept trying for ``REPLACED_S``.
         """
         found = self._is_ours
         if self._stranger_at is None or any(found.values()) or not found.keys() >= set(known):
@@ -262,9 +275,12 @@ class ClustersSeen:
 class Watching:
     """The state machine of one watch.
 
-    The caller takes the step that ``next_step`` returns, and reports the outcome of a connection with ``opened``,
-    ``refused`` or ``broke``. While a stream is open, the caller opens a second, *standby* stream (``failover``) when
-    ``standby_due_in_s`` says so. It reports the end of that attempt with ``settle_standby`` or ``drop_standby``.
+    The caller asks ``next_step`` what to do, such as connecting to a node. It reports what happens to the connection
+    with ``opened``, ``refused`` or ``broke``.
+
+    An open stream may go silent. ``standby_due_in_s`` then says when the caller should open a second, *standby* stream
+    at another node (see ``failover``). The caller reports the end of that attempt with ``settle_standby`` or
+    ``drop_standby``.
     """
 
     def __init__(
@@ -285,7 +301,8 @@ class Watching:
     ) -> None:
         """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request.
 
-        With ``whole_batches``, the watch uses a ``BatchReader``, and only nodes that mark the end of a batch.
+        With ``whole_batches``, the events of one atomic write are delivered only together (``BatchReader``). The watch
+        then refuses nodes whose version is too old to mark where such a write ends.
         """
         self._whole_batches = whole_batches
         self._headers = headers or {}
@@ -324,9 +341,10 @@ class Watching:
         self._cluster = ""
         self._clusters_seen = ClustersSeen()
         self._wipe_check: WipeCheck | None = nodes.wipe_check()
-        """The check whether the client's cluster was wiped and replaced. None once the watch has begun.
+        """Checks whether the client's cluster was wiped, and a new one was created at its addresses.
 
-        Until then, the watch switches to the replacing cluster, as any other call does.
+        If so, a watch that has not begun yet switches to the new cluster, like any other call. Once the watch has
+        begun, it must not switch, and this is None.
         """
         self._trouble: DkvError | None = None
         self._failing_since: float | None = None
@@ -337,10 +355,10 @@ class Watching:
         self._silence: DkvError | None = None
 
     def trouble(self, now: float) -> DkvError | None:
-        """Return the last error if the watch has been failing for a while, and no stream has stayed open for long
-        since.
+        """Return an error that says why the watch may be missing recent changes, or None if it is healthy.
 
-        Otherwise return an error if a heartbeat is overdue, or else None.
+        If the watch has been failing for a while, this is its last error, until a new stream has stayed open for
+        ``WELL_S``. Otherwise an overdue heartbeat is reported, if there is one.
         """
         if self._trouble is not None and not self._is_well(now):
             return self._trouble
@@ -351,10 +369,12 @@ class Watching:
         return self._silence is not None
 
     def note_silence(self) -> None:
-        """Record that the reader has received nothing for ``late_s``, so that a heartbeat is overdue.
+        """Record that the stream has been silent for ``late_s``, so that a heartbeat is overdue.
 
-        If the stream then breaks, this state lasts until a new stream opens. The reader has to report it, because the
-        clock alone cannot tell: heartbeats wait unread while the program does other work.
+        If the stream then breaks, the heartbeat counts as overdue until a new stream opens.
+
+        The code that reads the socket must report the silence, because the elapsed time alone proves nothing. While the
+        program does other work, heartbeats may be waiting unread.
         """
         node = self._asked
         error = Unreachable(f"{node} has sent nothing on this watch for {self.late_s:g} s, not even a heartbeat.")
@@ -409,26 +429,28 @@ class Watching:
         return BatchReader() if self._whole_batches else StreamReader()
 
     def standby_due_in_s(self, reader: StreamReader, quiet_s: float, now: float) -> float:
-        """Return the time until a standby stream should be opened, if the current stream stays silent.
+        """Return the time until a second (*standby*) stream should be opened, if the current stream stays silent.
 
-        The result is infinite while the watch has no token, since a standby would then miss changes.
+        The result is infinite while the watch has no resume token yet, since a second stream would then miss changes.
         """
         if not self.token:
             return math.inf
         return self._failover.due_in_s(quiet_s, now, is_leaderless=reader.is_leaderless)
 
     def standby(self, now: float) -> Connect:
-        """Return the request for a standby stream. It becomes obsolete as soon as the first stream delivers another
-        event.
+        """Return the request that opens a second (*standby*) stream at another node, from the watch's current position.
+
+        If the first stream delivers another event meanwhile, that position is out of date, and the standby must be
+        dropped.
         """
         return self._connect(*self._failover.choose(now))
 
     def settle_standby(self, node: str, reply: Reply | None, now: float) -> bool:
-        """Record the ``reply`` to a standby stream's request, or None. Return whether the standby replaces the first
-        stream.
+        """Handle the result of opening a second (*standby*) stream, and return whether the watch switches to it.
 
-        A refusal of the standby never ends the watch. The first stream may recover, and if it breaks instead, the
-        reconnection gets the same refusal and reports it to ``refused``.
+        ``reply`` is the node's reply, or None if none came. A refusal never ends the watch here, because the first
+        stream may still recover. If the first stream breaks instead, the reconnection gets the same refusal, and
+        ``refused`` handles it.
         """
         if reply is None or not self._can_move_to(reply):
             self._avoid(node, now)
@@ -460,11 +482,17 @@ class Watching:
         self._nodes.exclude(node, now, EXCLUSION_S, Reach.KIND, kind=Kind.WATCH)
 
     def is_too_old(self, reply: Reply) -> bool:
-        """Whether this stream does not mark the ends of batches, although the watch needs them."""
+        """Whether the node that sent ``reply`` is too old for this watch.
+
+        That is the case if the watch must deliver atomic writes whole, and the node does not mark where they end.
+        """
         return self._whole_batches and reply.headers.get(MORE_HEADER.lower()) != "1"
 
     def found_too_old(self, now: float) -> None:
-        """Record that the client has dropped a stream because its node's version does not mark the ends of batches."""
+        """Record that the client has dropped a stream because the node's version is too old for this watch.
+
+        Such a node does not mark where the events of an atomic write end.
+        """
         self._outdated = UpgradePending(
             f"{self._asked} does not mark the end of a batch, so a mirror could show half of one, and no other node "
             "has served it. Upgrade the nodes to 0.17 or later, or use a watch."
@@ -478,10 +506,10 @@ class Watching:
         return self._error or Unreachable("No node has accepted this watch within its timeout.")
 
     def queued(self, now: float) -> bool:
-        """Record that the watch has waited for a permit to connect. Return whether other watches have opened meanwhile.
+        """Record that the watch has been waiting in the client's queue for opening connections.
 
-        If they have, the queue for permits is making progress. The wait then does not count against the deadline, and a
-        watch that got no permit may wait again.
+        Returns whether that queue is moving, that is, whether other watches have opened meanwhile. If it is, the wait
+        does not count against this watch's deadline, and the watch may queue again if its turn has not come.
         """
         is_moving = self._nodes.watches_opened != self._opened_before
         if is_moving:
@@ -489,7 +517,10 @@ class Watching:
         return is_moving
 
     def should_choose_again(self, now: float) -> bool:
-        """Whether another watch has failed at the chosen node while this watch waited for its permit to connect."""
+        """Whether this watch should choose another node, after it has waited for its turn to connect.
+
+        It should if another watch has failed at the chosen node during that wait.
+        """
         return not self._was_excluded and self._nodes.is_excluded(self._asked, now, kind=Kind.WATCH)
 
     def watches_of_client(self) -> int:
@@ -522,7 +553,7 @@ class Watching:
         self._nodes.watches.discard(self)
 
     def hung_up(self, now: float) -> None:
-        """Record that the client has dropped the stream by itself, so that no node is at fault."""
+        """Record that the client itself has closed the stream. No node is blamed for that."""
         if self._opened_at is not None:
             self._deadline = now + AWAY_S
             if self._is_well(now):

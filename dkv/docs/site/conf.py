@@ -84,7 +84,11 @@ def add_error_code(app: Any, kind: str, name: str, value: object, options: objec
 def tidy_signature(
     app: Any, kind: str, name: str, value: object, options: object, arguments: str | None, returns: str | None
 ) -> tuple[str, str | None] | None:
-    """Hide the arguments of errors, which users only catch, and rewrite the default that Sphinx cannot parse."""
+    """A Sphinx hook that tidies the signatures in the manual.
+
+    It hides the constructor arguments of error classes, because users only catch these errors. It also shows the
+    default value ``time.monotonic`` by its name, because Sphinx cannot parse the function's ``repr``.
+    """
     if not arguments:
         return None
     if isinstance(value, type) and issubclass(value, DkvError):
@@ -93,6 +97,6 @@ def tidy_signature(
 
 
 def add_index_page(app: Any, error: Exception | None) -> None:
-    """Copy the first page to the name that web servers look for."""
+    """A Sphinx hook that copies the manual's start page to ``index.html``, where web servers look for it."""
     if error is None and app.builder.name == "html":
         shutil.copy(app.outdir / f"{root_doc}.html", app.outdir / "index.html")

@@ -163,7 +163,7 @@ class Agent:
 
     @property
     def rpc_address(self) -> Address | None:
-        """The RPC port's real address. None before ``start``, or if RPC is off."""
+        """The address on which the RPC server listens. It is None before ``start``, or if RPC is turned off."""
         return None if self._rpc is None else self._rpc.address
 
     async def start(self, sockets: Sockets | None = None) -> None:
@@ -181,7 +181,10 @@ class Agent:
         return self._views.all()
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Replace the node's own tags. Tags that operators added are kept if they still fit."""
+        """Replace the gossip tags that this node sets itself.
+
+        Tags that an operator added are kept, unless the two sets together would exceed the size limit for tags.
+        """
         self._tags = dict(tags)
         self._own_tags |= tags.keys()
         if self._kernel is None:
@@ -202,13 +205,18 @@ class Agent:
         self._started_driver.wake()
 
     def force_leave(self, name: str) -> None:
-        """Change the status of a failed member to ``left``. If that member is alive, it announces so and stays."""
+        """Change the status of the failed member ``name`` to ``left``.
+
+        If that member is in fact alive, it announces that it is alive and stays in the cluster.
+        """
         if self._kernel is not None:
             self._kernel.serf.force_leave(name, self._clock.now())
             self._started_driver.wake()
 
     def call(self, address: Address) -> None:
-        """Exchange member lists with the member at ``address`` now, because it may not know this one."""
+        """Exchange member lists with the member at ``address`` now. Use this if that member may not know this
+        node yet.
+        """
         if self._kernel is not None:
             self._calls.call(address)
 

@@ -1,14 +1,14 @@
 """Joins the gossip cluster through *contacts*: the configured seeds, and the members saved in the snapshot file.
 
-To *join* an address is to do a *push/pull* with it: an exchange of whole member lists over TCP.
+To *join* an address means to exchange whole member lists with it over TCP. Such an exchange is called a *push/pull*.
 
-While this member is alone, it retries all contacts. Once it has joined, it keeps retrying the contacts that are not
-alive members, with growing pauses. Without these retries, a member that lost its only contact early would stay
-isolated: neither gossip nor Serf's reconnection would find it.
+While this member is alone, it retries all contacts. After it has joined, it retries only the contacts that it does not
+see as alive, with growing pauses. Without these retries, a member that lost its only contact early would stay isolated,
+because neither gossip nor Serf's reconnection would find it.
 
-A member that has just joined also makes extra push/pulls. In a small cluster each broadcast is sent only a few times
-(twice per member in the ``local`` timing profile). So one member in twenty misses some broadcasts, and would otherwise
-learn their contents only from the next regular push/pull.
+A member that has just joined also makes extra push/pulls, to catch up on broadcasts. In a small cluster each broadcast
+is sent only a few times (twice per member in the ``local`` timing profile), so one member in twenty misses some.
+Without the extra push/pulls, that member would have to wait for the next regular one.
 """
 
 from __future__ import annotations
@@ -39,16 +39,18 @@ if TYPE_CHECKING:
 PAUSE_S_MIN: Final = 0.2
 ALONE_PAUSE_S_MAX: Final = 5.0
 PAUSE_S_MAX: Final = 30.0
-"""The longest pause between two rounds of joins (Serf's ReconnectInterval). The pause doubles from ``PAUSE_S_MIN`` up
-to this, or only up to ``ALONE_PAUSE_S_MAX`` while this member is alone.
+"""The longest pause between two rounds of attempts to join the cluster (Serf's ReconnectInterval).
+
+The pause starts at ``PAUSE_S_MIN`` and doubles up to this value. While this member is alone, the limit is
+``ALONE_PAUSE_S_MAX`` instead.
 """
 
 EARLY_ROUNDS: Final = 8
 EARLY_MEMBERS_MAX: Final = 64
-"""The largest cluster in which a member that has just joined makes extra exchanges of member lists.
+"""The maximum cluster size at which a newly joined member makes extra exchanges of member lists.
 
-It makes ``EARLY_ROUNDS`` such exchanges (push/pulls) within half a minute, to catch up on broadcasts that it missed.
-Larger clusters repeat their broadcasts often enough.
+The new member makes ``EARLY_ROUNDS`` such exchanges (push/pulls) within half a minute, to catch up on broadcasts that
+it missed. Larger clusters repeat each broadcast often enough to make this unnecessary.
 """
 
 CALLED_MAX: Final = 16
@@ -65,7 +67,7 @@ After this time they are no longer expected to return at their old addresses.
 
 LINES_S: Final = 5.0
 LINES_S_MAX: Final = 60.0
-"""The maximum interval between log lines that report that no member could be reached for a join.
+"""The maximum interval between two warnings that this node could not reach any member to join the cluster.
 
 The interval starts at ``LINES_S`` and grows up to this value.
 """
@@ -88,7 +90,7 @@ class Contacts:
 
     @property
     def known(self) -> dict[str, Address]:
-        """The members from the snapshot that have not been heard of since the start."""
+        """The members that were saved in the snapshot file and have not been seen since this node started."""
         return dict(self._known)
 
     def choose(
@@ -122,7 +124,10 @@ class Contacts:
         return not self._was_alone and self._rounds <= EARLY_ROUNDS and members <= EARLY_MEMBERS_MAX
 
     def complaint(self, refusals: Mapping[str, str], now: float) -> str:
-        """Return a log line that says why each address failed, or "" if such a line was returned recently."""
+        """Return a log line that gives the reason why the join through each address failed.
+
+        Returns "" if no join has failed, or if such a line was returned recently.
+        """
         if now < self._line_due or not refusals:
             return ""
         self._line_pause_s = min(self._line_pause_s * 2, LINES_S_MAX)
@@ -187,7 +192,10 @@ class Calls:
                 return
 
     def call(self, place: Address, but: Collection[Address] = ()) -> None:
-        """Join the member at ``place``. A host name is joined at each of its addresses, except those in ``but``."""
+        """Join the cluster through the member at ``place``.
+
+        If ``place`` has a host name, each IP address of that name is tried, except the addresses in ``but``.
+        """
         if place not in self._looking_up:
             self._looking_up.add(place)
             self._spawn(self._call(place, but))

@@ -17,9 +17,10 @@ starve other work.
 """
 
 DRAINED_PACKETS_MAX: Final = 1024
-"""The maximum number of datagrams that are read just before a timer fires.
+"""The maximum number of waiting datagrams that are read before a gossip timer is run.
 
-A full receive buffer typically holds a few hundred datagrams, so this is enough to empty it.
+The socket is emptied first because it may hold an ack that the timer is waiting for. A full receive buffer typically
+holds a few hundred datagrams, so this number is enough.
 """
 
 _MAPPED: Final = "::ffff:"
@@ -27,7 +28,10 @@ _MAPPED: Final = "::ffff:"
 
 
 def source_address(host: str, port: int) -> Address:
-    """Return a sender's address as members advertise it, without the prefix of a dual-stack socket."""
+    """Return a datagram's source address in the form that members advertise.
+
+    A dual-stack socket reports an IPv4 sender as ``::ffff:10.0.0.1``. This function removes the ``::ffff:`` prefix.
+    """
     return Address(host.removeprefix(_MAPPED) if "." in host else host, port)
 
 

@@ -33,9 +33,9 @@ Without this margin, a third of all timers would fire before their work is due.
 """
 
 SLEEP_S_MAX: Final = 1.0
-"""The maximum time for which the driver's timer is set.
+"""The longest time that the driver sleeps before it checks the gossip timers again.
 
-Without this limit, a change in the speed of the node's clock could make a timer fire much too late.
+Without this limit, a timer could fire much too late if the node's clock changes its speed during the sleep.
 """
 
 

@@ -1,10 +1,11 @@
 """Applies injected link faults (``LinkFaults``) to gossip traffic.
 
-Faults are set by peer name, so traffic must be mapped to a member's name. A datagram is mapped by its address. A TCP
-connection comes from an arbitrary port, so if several members share a host, its first message decides: a ping names its
-sender, and dkv's nodes list themselves first in a push/pull (an exchange of member lists).
+Faults are set by peer name, so the peer of each datagram and connection must be identified. For a datagram, the address
+is enough. A TCP connection comes from an arbitrary port, so its address is ambiguous if several members share a host.
+In that case the sender's name is taken from the first message: a ping names its sender, and a dkv node lists itself
+first in a push/pull (an exchange of member lists).
 
-Invariant: a cut link causes silence, never an error. Datagrams are dropped, and streams wait until the link heals or
+Invariant: a cut link never raises an error. Datagrams are dropped, and TCP streams wait until the link is restored or
 their deadline passes.
 """
 

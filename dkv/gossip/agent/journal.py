@@ -1,6 +1,9 @@
-"""Gossip's log. Each line goes to the node's log, and in Serf's wording to clients of ``serf monitor``.
+"""Gossip's log. Each line goes to the node's log and to the clients of ``serf monitor``.
 
-Outside traffic can cause any number of lines, so they are rate-limited. The next line reports how many were dropped.
+Those clients get the line in the wording of HashiCorp's Serf agent.
+
+Network traffic can cause any number of lines, so lines are rate-limited. If lines were dropped, the next line that is
+written reports how many.
 """
 
 from __future__ import annotations
@@ -16,9 +19,10 @@ from dkv.gossip.wire.particulars import Address
 
 BURST_LINES: Final = 200
 LINES_PER_S: Final = 20.0
-"""The average number of gossip log lines allowed per second. Bursts of up to ``BURST_LINES`` are allowed.
+"""The average number of gossip log lines allowed per second. Bursts of up to ``BURST_LINES`` lines are allowed.
 
-A burst is enough for 200 members that join at once. Activity that lasts longer is easier to follow in the metrics.
+One burst is enough to log 200 members that join at once. For heavy activity that lasts longer, the metrics are more
+useful than the log.
 """
 
 REFUSALS_S: Final = 5.0
@@ -43,10 +47,10 @@ log = logging.getLogger("dkv.gossip")
 
 
 class Journal:
-    """Writes rate-limited log lines.
+    """Writes gossip's log lines, with a rate limit.
 
-    ``now`` drives the rate limit, ``wall_s`` (seconds since the epoch) dates the lines, and ``watch`` receives each
-    line.
+    ``now`` is the clock for the rate limit. ``wall_s`` returns the seconds since the epoch, for the lines' timestamps.
+    The callback ``watch`` receives each line.
     """
 
     def __init__(self, now: Callable[[], float], wall_s: Callable[[], float], watch: Callable[[LogLine], None]) -> None:

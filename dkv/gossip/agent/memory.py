@@ -1,12 +1,12 @@
 """Reads and writes gossip's files: ``serf.snapshot`` (known members and Lamport times) and ``keyring.json``.
 
-A dedicated thread appends lines to the snapshot without fsync. Written lines survive if the process is killed. If a
-power failure loses lines, those members are learned again from other members, or from Raft
-(``dkv.cluster.gossip_repair``). A compacted snapshot, the keyring and the record of this member's own leave are
-fsynced.
+A dedicated thread appends lines to the snapshot without fsync. Written lines survive if the process is killed, but a
+power failure may lose some. The members in the lost lines are then learned again from peers, or from Raft
+(``dkv.cluster.gossip_repair``). Three kinds of write are fsynced: a compacted snapshot, the keyring, and the line that
+records that this member has left the cluster.
 
-Invariant: failed writes may lose the contents of these files, but the member keeps running. The member refuses to start
-only if a file cannot be read or the keyring is invalid.
+Invariant: a failed write may lose the contents of these files, but it never stops the member. The member refuses to
+start only if a file cannot be read or the keyring is invalid.
 """
 
 from __future__ import annotations
@@ -99,7 +99,8 @@ class Memory:
     def note(self, event: MemberEvent) -> None:
         """Record a change of a member in the snapshot file.
 
-        Changes are ignored once this member has left the cluster, because it must then not rejoin after a restart.
+        Nothing is recorded after this node has left the cluster. Otherwise it would rejoin the recorded members after a
+        restart.
         """
         if not self._has_left:
             self._lines.append(self._snapshot.member(event))

@@ -12,7 +12,10 @@ from dkv.gossip.wire.particulars import U16_MAX, Address
 from dkv.protocol.addresses import is_loopback, is_name
 
 LOOK_UP_S: Final = 12.0
-"""The timeout of a DNS look-up. The C library waits 5 s per name server, so a third server can still answer."""
+"""The timeout of a DNS look-up.
+
+The C library waits 5 s for each name server. This timeout lets a third server answer after two have timed out.
+"""
 
 ADDRESSES_MAX: Final = 16
 """The maximum number of IP addresses used for one host name.
@@ -74,12 +77,17 @@ def is_local(ip: str) -> bool:
 
 
 def choose_own(ips: Sequence[str], bound: str, current: str = "", is_ours: Callable[[str], bool] = is_local) -> str:
-    """Choose the IP address to advertise, among the ``ips`` to which the member's own host name resolves.
+    """Choose the IP address that this member advertises, from the addresses (``ips``) of its own host name.
 
-    Gossip carries only one address per member. The listening address ``bound`` is preferred. A loopback address comes
-    last, because many systems map their own host name to one. Next, an address of this machine is preferred to other
-    addresses, which may be stale. Those are still allowed, because NAT may translate them to this machine's address. In
-    a tie, the address advertised so far (``current``) wins. Raises ``NotFound``.
+    Gossip carries only one address per member. The rules, from the most to the least important:
+
+    - Prefer the listening address, ``bound``.
+    - Avoid loopback addresses, because many systems map their own host name to one.
+    - Prefer an address of this machine, because other addresses may be stale. They are still allowed, since NAT may
+      forward them to this machine.
+    - Prefer the address advertised so far, ``current``.
+
+    Raises ``NotFound`` if no address is usable.
     """
     usable = [ip for ip in ips if bound == "::" or (":" in ip) == (":" in bound)]
     if not usable:

@@ -35,8 +35,13 @@ class Options:
     advertise: Address | None = None
     """The IP address and port announced to other members. None announces the listening address."""
     hosts: Mapping[str, str] = field(default_factory=dict)
-    """Host names by member name. They are used to find a member that is no longer at its address in the snapshot."""
+    """Maps member names to host names.
+
+    If a member is no longer at the IP address saved in the snapshot file, it is looked up by its host name.
+    """
     identity_tag: str = ""
-    """The name of the tag that holds a member's identity. A member with the same name and identity is recognized as the
-    same member, even at a new address.
+    """The name of the gossip tag whose value identifies a member.
+
+    If a known member name appears at a new address with the same value of this tag, it is treated as the same member,
+    which has moved.
     """

@@ -12,11 +12,15 @@ from dkv.gossip.wire.particulars import Address
 from dkv.protocol import addresses
 
 ATTEMPTS_MAX: Final = 32
-"""Attempts to find a port that is free for both UDP and TCP, if port 0 was given. A second attempt is rarely needed."""
+"""The maximum number of attempts to find a port that is free for both UDP and TCP.
+
+It applies when the configured port is 0, which means any free port. The first attempt almost always succeeds.
+"""
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""The size requested for the UDP receive buffer, as in memberlist. It is halved until the system accepts it; Linux's
-default limit is 208 KiB.
+"""The size requested for the UDP receive buffer, as in memberlist.
+
+If the system refuses this size, the request is halved until it is accepted. Linux's default limit is 208 KiB.
 """
 
 

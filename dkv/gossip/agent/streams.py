@@ -23,8 +23,10 @@ from dkv.runtime import transports
 from dkv.runtime.connection_errors import end_connection
 
 DIALS_MAX: Final = 64
-"""The maximum number of outgoing connections at a time; others wait within their deadlines. It equals the number of
-addresses that an operator may give in one ``serf join``.
+"""The maximum number of outgoing gossip TCP connections that are open at once.
+
+Further requests wait for their turn until their deadline. The value equals the number of addresses that an operator may
+give in one ``serf join``.
 """
 
 

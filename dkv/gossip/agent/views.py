@@ -24,7 +24,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
 
 class Views:
-    """The list of members, which remembers when each member's status began."""
+    """The list of gossip members, with the time at which each member entered its current status."""
 
     def __init__(self) -> None:
         self._views: dict[str, MemberView] = {}

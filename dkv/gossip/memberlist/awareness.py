@@ -1,8 +1,9 @@
-"""A member's estimate of whether it is itself slow: the "local health" of Lifeguard, an extension of SWIM.
+"""A member's estimate of its own slowness: the "local health" score of Lifeguard, an extension of SWIM.
 
-The score worsens when the member has to refute a report that it is dead. It also worsens when a probe fails and not
-even a *nack* arrives. A nack is the reply of another member that was asked to ping the target and could not reach it
-either. A member with a bad score waits longer before it suspects others.
+A member with a bad score waits longer before it suspects other members of having failed. The score worsens in two
+cases. The first is that the member has to refute a report that it is dead. The second is that one of its probes fails
+without even a *nack*. A nack is sent by another member that was asked to ping the probe's target and could not reach
+the target either.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Applies *claims*, which are SWIM's alive, suspect and dead messages, to the member table.
 
-``members.py`` has the rules for whether a claim is accepted. Each accepted claim is broadcast again, so that it reaches
-all members. Each suspicion has a timer, and the suspect is declared dead unless it *refutes* in time, by announcing
-itself alive with a higher *incarnation* (a counter that only the member itself raises).
+``members.py`` has the rules for accepting a claim. Each accepted claim is broadcast again, so that it reaches all
+members.
+
+A suspected member is declared dead when a timer expires, unless it *refutes* the suspicion first. It does so by
+announcing that it is alive, with a higher *incarnation* number. Only the member itself may raise that number.
 """
 
 from __future__ import annotations
@@ -90,13 +92,13 @@ class Suspicion:
 
 
 class Moves(NamedTuple):
-    """The callbacks that are needed when a known member name appears at another address.
+    """The callbacks for handling a known member name that appears at a different address.
 
-    They distinguish three cases: the member has moved, a different member uses the same name, or a copy of the member
-    is running.
+    They help to tell three cases apart: the member has moved, a different member uses the same name, or a second copy
+    of the member is running.
 
-    ``identity_in(meta)`` returns the identity in a member's metadata, or "". ``ping(address, now, then)`` pings that
-    address under this member's own name, and later calls ``then(answered, now)``.
+    ``identity_in(meta)`` returns the identity stored in a member's metadata, or "". ``ping(address, now, then)`` checks
+    whether a member with our own name runs at ``address``, and later calls ``then(answered, now)``.
     """
 
     identity_in: Callable[[bytes], str]
@@ -106,7 +108,7 @@ class Moves(NamedTuple):
 class Claims:
     """Applies SWIM's alive, suspect and dead messages (*claims*) to the member table.
 
-    ``ourselves`` is the initial table entry of this member, which is broadcast at once.
+    ``ourselves`` is this member's initial table entry. The constructor queues a broadcast that announces it.
     """
 
     def __init__(
@@ -133,7 +135,7 @@ class Claims:
         self._suspicions: dict[str, Suspicion] = {}
         self.leaving = False
         self.suspicions = 0
-        """The number of suspicions of a member's failure that were accepted since the start."""
+        """How many reports that a member may have failed (suspicions) this member has accepted since it started."""
         self.refutations = 0
         """How often since the start this member has refuted a wrong message about itself, such as a suspicion."""
         self.turned_away = 0
@@ -227,7 +229,10 @@ class Claims:
         self.dead(Dead(incarnation=self._members[name].incarnation, node=name, from_node=self._name), now)
 
     def restate(self, meta: bytes, now: float) -> None:
-        """Announce this member's new metadata, with a higher incarnation."""
+        """Broadcast this member's new metadata.
+
+        The member's incarnation number is raised, so that the announcement overrides its earlier ones.
+        """
         self._announce_above(self.ourselves.incarnation, meta, now)
 
     def leave(self, now: float) -> None:
@@ -236,7 +241,7 @@ class Claims:
         self.dead(Dead(incarnation=self.ourselves.incarnation, node=self._name, from_node=self._name), now)
 
     def completed(self, address: Address) -> Address:
-        """Return the address, with this member's port in place of a port of 0."""
+        """Return ``address``, with this member's own port filled in if the port is 0."""
         return address if address.port else Address(address.host, self.ourselves.address.port)
 
     def _has_moved(self, known: NodeState, claim: Alive) -> bool:
@@ -244,12 +249,14 @@ class Claims:
         return known.address != claim.address and identity_in(known.meta) == identity_in(claim.meta) != ""
 
     def _ping_former_address(self, former: NodeState, now: float) -> None:
-        """Handle an alive message that gives another address for this member, by pinging that address.
+        """Handle an alive message that has this member's name but a different address, by pinging that address.
 
-        If nothing answers, this member announces its real address with a higher incarnation number. An answer means
-        that a copy of this member runs there, which is reported as a name conflict. Without the ping, two running
-        copies would keep outbidding each other's incarnation numbers forever. Only one ping runs at a time. That is
-        enough, because a wrong address that was not corrected will be gossiped to this member again.
+        If nothing answers, the address is outdated, and this member announces its real address with a higher
+        incarnation number. If the ping is answered, a copy of this member runs there, and a name conflict is reported.
+        Without the ping, two running copies would raise their incarnation numbers forever to override each other.
+
+        While one such ping is running, further messages are ignored. That is safe, because a wrong address that stays
+        uncorrected will reach this member again by gossip.
         """
 
         def conclude(answered: bool, now: float) -> None:
@@ -266,7 +273,8 @@ class Claims:
     def _refute(self, accused_incarnation: int, now: float) -> None:
         """Refute a wrong message about this member, by announcing that it is alive with a higher incarnation number.
 
-        The announcement is queued as a broadcast, because this member may not know any peer yet.
+        The announcement is queued as a broadcast instead of being sent directly, because this member may not know any
+        peer yet.
         """
         self._awareness.change(+1)
         self.refutations += 1
@@ -276,8 +284,8 @@ class Claims:
     def _announce_above(self, incarnation: int, meta: bytes, now: float) -> None:
         """Announce that this member is alive, with the incarnation number ``incarnation + 1``.
 
-        The number is capped at ``U32_MAX``, which only a forged message about this member reaches. Such a message
-        cannot be refuted, and stays in effect until the other members forget it.
+        The number is capped at ``U32_MAX``. Only a forged message about this member can have an incarnation that high.
+        No higher number exists to override such a message, so it stays in effect until the other members forget it.
         """
         incarnation = min(incarnation + 1, U32_MAX)
         self._believe_alive(msgspec.structs.replace(self.ourselves, meta=meta, incarnation=incarnation), now)

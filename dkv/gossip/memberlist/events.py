@@ -1,7 +1,8 @@
-"""The events that ``Swim`` passes up to Serf, and the TCP requests that it asks the I/O layer (the *shell*) to make.
+"""The events that ``Swim`` passes up to the Serf layer, and the TCP requests that it asks the I/O layer to make.
 
-memberlist has a single event for a member that is gone. Here there are two, ``MemberFailed`` and ``MemberLeft``. Serf
-has its own announcements of a leave, so it may treat both alike.
+HashiCorp's memberlist reports a failed member and a member that has left with the same event. This module has separate
+events, ``MemberFailed`` and ``MemberLeft``. The Serf layer may treat the two alike, because it learns of graceful
+leaves from its own messages.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MemberJoined(msgspec.Struct, frozen=True):
-    """A member is now alive that was unknown, had failed or had left. A member's first such event is about itself."""
+    """A member has become alive, after being unknown, failed or left.
+
+    The first ``MemberJoined`` event that a node emits is about the node itself.
+    """
 
     member: Member
 
@@ -48,13 +52,19 @@ class MemberLeft(msgspec.Struct, frozen=True):
 
 
 class Refuted(msgspec.Struct, frozen=True):
-    """This member refuted a claim about itself (such as that it is dead), by announcing this new ``incarnation``."""
+    """This member has refuted a wrong report about itself, such as that it is dead.
+
+    ``incarnation`` is the new, higher incarnation number that it announced to override the report.
+    """
 
     incarnation: int
 
 
 class NameConflict(msgspec.Struct, frozen=True):
-    """Two addresses use the same member name, which may be this member's. The table keeps the ``existing`` one."""
+    """Two members at different addresses use the same name. The member table keeps the ``existing`` member.
+
+    The disputed name may be this member's own.
+    """
 
     existing: Member
     other: Member

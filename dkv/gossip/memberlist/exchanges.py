@@ -1,7 +1,7 @@
 """Push/pull: two members exchange their whole member tables over TCP.
 
-Each handles the other's entries as *claims*, that is, like gossiped alive, suspect or dead messages. This introduces a
-newcomer to the cluster, and repairs what gossip missed.
+Each member processes the entries that it receives as if they were gossiped alive, suspect or dead messages (*claims*).
+A push/pull gives a new member the full member list. It also delivers updates that a member missed in gossip.
 """
 
 from __future__ import annotations

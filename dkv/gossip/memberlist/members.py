@@ -39,9 +39,9 @@ class Verdict(Enum):
     CONFLICT = auto()
     """The message gives a different address for a known member name, which is a name conflict."""
     INQUIRE = auto()
-    """The message has this member's name and identity, but another address, which must be pinged.
+    """The message has this member's name and identity, but a different address. Ping that address.
 
-    The ping shows whether that is only a former address of this member, or whether a copy of this member runs there.
+    If the ping is answered, a copy of this member runs there. If not, it is only a former address of this member.
     """
 
 
@@ -50,8 +50,9 @@ def judge_alive(
 ) -> Verdict:
     """Decide what to do with an alive message.
 
-    ``reclaimable``: the known member has been dead long enough for its name to move to another address. ``same``: the
-    claim has the known member's identity, so a higher incarnation may change its address.
+    ``reclaimable`` is true if the known member has been dead for so long that its name may be reused at another
+    address. ``same`` is true if the message carries the same identity as the known member. In that case, a message with
+    a higher incarnation number may change the member's address.
     """
     if (about_us and leaving) or _impossible(claim.versions):
         return Verdict.IGNORE
@@ -91,8 +92,8 @@ def judge_dead(known: NodeState | None, claim: Dead, *, about_us: bool, leaving:
 def incompatibility(ours: Iterable[NodeState], theirs: Iterable[NodeState]) -> str:
     """Return why two groups of members have incompatible protocol versions, or "" if they can merge.
 
-    Each member must use a version that all alive members support. Members that reported no versions are ignored here.
-    This differs from HashiCorp's Serf agents, which fail every exchange of states once such a member exists.
+    Each member must use a version that all alive members support. Members that reported no versions are ignored.
+    HashiCorp's Serf agents are stricter: one member without versions makes all their exchanges of states fail.
     """
     nodes = [node for node in (*ours, *theirs) if node.versions is not None]
     living = {node.versions for node in nodes if node.state is State.ALIVE}
@@ -121,9 +122,9 @@ ENTRY_BYTES = 96
 """The size of one encoded member entry without its name and metadata: field names, numbers and an IPv6 address."""
 
 _ALL_TRIED_MAX = 32
-"""The maximum table size at which ``pick`` considers every member.
+"""The maximum size of the member table at which ``pick`` examines every member to make its random choice.
 
-In a larger table, ``pick`` makes at most three random draws per member, as memberlist does.
+In a table of n members above this size, ``pick`` gives up after 3 * n random draws, as memberlist does.
 """
 
 

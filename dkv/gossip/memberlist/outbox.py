@@ -1,4 +1,4 @@
-"""Outgoing datagrams, and the queue of broadcasts that are piggybacked on them as far as a packet has room."""
+"""Outgoing datagrams, and the queue of broadcasts that are added to those datagrams when there is space left."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Broadcasts:
         return name in self._named
 
     def queue(self, data: bytes, name: str | None = None) -> None:
-        """Queue a broadcast. If ``name`` is not None, the broadcast replaces a queued one with the same name."""
+        """Queue a broadcast. If it has a ``name``, it replaces any queued broadcast with the same name."""
         assert data, "an empty broadcast"
         broadcast = _Broadcast(name, data, next(self._numbers))
         if name is not None:
@@ -101,8 +101,10 @@ class Broadcasts:
 
 
 GetBroadcasts = Callable[[int, int], list[bytes]]
-"""Takes ``(overhead_bytes, limit_bytes)``, and returns Serf's broadcasts for one packet (memberlist's GetBroadcasts).
-Their sizes, plus ``overhead_bytes`` for each, add up to at most ``limit_bytes``.
+"""A callback that returns the Serf layer's broadcasts for one packet (memberlist's GetBroadcasts).
+
+Its arguments are ``(overhead_bytes, limit_bytes)``. Each broadcast takes its own size plus ``overhead_bytes`` in the
+packet, and the total is at most ``limit_bytes``.
 """
 
 _USER_TYPE_BYTES: Final = 1
@@ -138,8 +140,8 @@ class Outbox:
     def send_alone(self, message: Message, address: Address) -> None:
         """Send a message in a packet of its own, without piggybacked broadcasts (memberlist's SendBestEffort).
 
-        A broadcast is sent only a few times. If broadcasts were piggybacked on the answers to a query, those answers
-        would use up the transmissions of the query itself.
+        This matters for answers to a Serf query. The query is a broadcast, and each broadcast is sent only a few times.
+        If the query were piggybacked on its own answers, those few transmissions would be wasted.
         """
         self._enclose([encode(message)], address, checksum=False)
 

@@ -79,7 +79,7 @@ class Prober:
         """The number of probes that ended in a suspicion, since the start."""
 
     def tick(self, now: float) -> None:
-        """Probe the next member. If the previous probe is still running, the new probe starts when that one ends."""
+        """Probe the next member. If the previous probe is still running, wait for it to end first."""
         self._timers.set(Timer.PROBE, now + self._profile.probe_interval_s)
         self._overdue = self._probe is not None
         if self._overdue:
@@ -135,7 +135,11 @@ class Prober:
         return True
 
     def nacked(self, sequence: int) -> None:
-        """Handle a nack: a member that was asked to ping the target could not reach it, but can reach this member."""
+        """Handle a negative ack (*nack*) from a member that was asked to ping the probe's target.
+
+        The nack means that the sender could not reach the target. It also shows that the sender's link to this member
+        works.
+        """
         probe = self._probe
         if probe is not None and probe.ping.sequence == sequence and probe.nacks < probe.nacks_wanted:
             probe.nacks += 1
@@ -190,7 +194,7 @@ class Relays:
     """The pings that this member sends on behalf of other members (SWIM's indirect pings), by sequence number.
 
     The target's ack is forwarded to the requesting member. If no ack arrives, the requesting member gets a negative ack
-    (*nack*), which shows that at least its link to this member works.
+    (*nack*) instead. From the nack, the requesting member can tell that its own network connection works.
     """
 
     def __init__(self, profile: Profile, timers: Timers, outbox: Outbox, our_ping: Callable[[str], Ping]) -> None:
@@ -204,7 +208,10 @@ class Relays:
         return len(self._relays)
 
     def begin(self, request: IndirectPing, target: Address, source: Address, now: float) -> None:
-        """Ping ``target`` for the sender of ``request``. Replies go to ``source`` if the request names no address."""
+        """Ping ``target`` on behalf of the member that sent ``request``.
+
+        The result is sent to the reply address in ``request``, or to ``source`` if the request has none.
+        """
         if len(self._relays) >= RELAYS_MAX:
             return
         ping = self._our_ping(request.node)

@@ -37,10 +37,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Counters:
-    """Counts received packets since the start.
+    """Counts the packets received since the start.
 
-    ``refused`` counts rejected packets by ``BadPacket.kind``, and rejected parts of a packet under "part".
-    ``last_refusal`` is the latest reason in words.
+    ``refused`` counts rejected packets by their ``BadPacket.kind``. If only one message inside a packet is rejected, it
+    is counted under the key "part". ``last_refusal`` is the error message of the latest rejection.
     """
 
     packets_received: int = 0
@@ -71,12 +71,16 @@ class Swim:
         ack_payload: Callable[[], bytes] = lambda: b"",
         identity_in: Callable[[bytes], str] = lambda meta: "",
     ) -> None:
-        """Create the member at its advertised ``address``. With a keyring, ``new_nonce`` must return 12 fresh bytes.
+        """Create the member at its advertised ``address``.
 
-        The Serf layer supplies the other callbacks. ``get_broadcasts`` returns Serf's payloads to gossip, and
-        ``has_broadcasts`` says whether there are any. ``local_state(join)`` returns Serf's part of an exchange of
-        states (push/pull). ``ack_payload()`` returns the payload for this member's acks. ``identity_in(meta)`` returns
-        the identity by which a member is recognized at any address.
+        If encryption is on, ``new_nonce`` must return 12 fresh bytes on each call. The Serf layer supplies the other
+        callbacks:
+
+        - ``get_broadcasts`` returns Serf's messages to gossip, and ``has_broadcasts`` says whether there are any.
+        - ``local_state(join)`` returns Serf's state, for an exchange of states with a peer (a push/pull).
+        - ``ack_payload()`` returns the payload that this member attaches to its acks.
+        - ``identity_in(meta)`` extracts a member's identity from its metadata. The identity lets a member be recognized
+          after its address has changed.
         """
         assert address.port, "the advertised port must not be 0"
         _check_meta(meta)
@@ -90,8 +94,9 @@ class Swim:
         self._identity_in = identity_in
         self._has_broadcasts = has_broadcasts
         self._silent_since: float | None = None
-        """The time of the last gossip round, if gossip is paused because nothing is queued for broadcast. Otherwise
-        None.
+        """The time of the last gossip round before gossip was paused, or None if gossip is running.
+
+        Gossip is paused while no broadcast is queued.
         """
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
@@ -131,7 +136,7 @@ class Swim:
         return self._outbox.drain()
 
     def send_user_message(self, payload: bytes, address: Address, now: float) -> None:
-        """Send ``payload`` once, in a packet of its own, directly to ``address``, which may be this member's."""
+        """Send ``payload`` once to ``address``, in a UDP packet of its own. The address may be this member's own."""
         self._outbox.send_alone(User(payload=payload), address)
 
     # --- streams --------------------------------------------------------------------------------------------------
@@ -151,7 +156,7 @@ class Swim:
         return None
 
     def push_pull_state(self, join: bool, now: float) -> PushPull:
-        """Return this member's whole state, for a push/pull."""
+        """Return this member's whole state, to be sent to a peer in an exchange of states over TCP (a push/pull)."""
         return self._exchanges.state(join)
 
     def merge(self, theirs: PushPull, source: Address, now: float) -> str:
@@ -193,11 +198,17 @@ class Swim:
     # --- commands -------------------------------------------------------------------------------------------------
 
     def join(self, address: Address, now: float) -> None:
-        """Start a push/pull with the member at ``address``. ``JoinFinished`` reports the result."""
+        """Start joining the cluster by exchanging whole states with the member at ``address``.
+
+        A ``JoinFinished`` event reports the result.
+        """
         self._exchanges.join(address, now)
 
     def exchange(self, now: float) -> None:
-        """Start an extra push/pull with a random alive member, if there is one, and restart the regular interval."""
+        """Exchange whole states with a random alive member now, if there is one.
+
+        The timer for the regular exchanges (push/pulls) is restarted.
+        """
         self._exchanges.tick(now)
 
     def update_meta(self, meta: bytes, now: float) -> None:
@@ -209,15 +220,18 @@ class Swim:
     def leave(self, now: float) -> None:
         """Announce that this member is leaving the cluster.
 
-        The caller should keep the member running until ``leave_is_broadcast`` is true, and a little longer to answer
-        pings.
+        The caller should keep the member running until ``leave_is_broadcast`` is true. It should then wait a little
+        longer, so that the member still answers pings.
         """
         if not self._claims.leaving:
             self._claims.leave(now)
 
     @property
     def leave_is_broadcast(self) -> bool:
-        """Whether this member's leave announcement was sent the full number of times, or no other member remains."""
+        """Whether the announcement that this member is leaving needs no further transmissions.
+
+        This is true once it has been sent as often as every broadcast is, or if no other member remains.
+        """
         nobody = not any(node.state not in GONE for node in self._members)
         return self._claims.leaving and (nobody or self._name not in self._broadcasts)
 
@@ -225,7 +239,7 @@ class Swim:
 
     @property
     def ourselves(self) -> Member:
-        """This member's own entry, as it currently announces it."""
+        """This member's name, address and metadata, as it currently announces them to the cluster."""
         return described(self._claims.ourselves)
 
     @property
@@ -240,7 +254,7 @@ class Swim:
 
     @property
     def suspicions(self) -> int:
-        """The number of suspicions so far, including those that other members raised."""
+        """How many times a member has been suspected of having failed, whether by this member or by another one."""
         return self._claims.suspicions
 
     @property
@@ -372,9 +386,10 @@ class Swim:
         return bool(self._broadcasts) or self._has_broadcasts()
 
     def _resume_gossip(self, now: float) -> None:
-        """Restart the paused gossip timer on its original schedule, if there is something to broadcast again.
+        """Restart the gossip timer if it is paused and a broadcast has been queued.
 
-        Keeping the schedule prevents members that receive the same message from all sending at the same moment.
+        The timer keeps the phase that it had before the pause. Otherwise all members that receive the same message
+        would forward it at the same moment.
         """
         if self._silent_since is not None and self._has_gossip():
             interval_s = self._profile.gossip_interval_s
@@ -386,7 +401,7 @@ class Swim:
         return Ping(sequence=self._sequence, node=target, source=self._address, source_node=self._name)
 
     def _ping_namesake(self, address: Address, now: float, then: Callable[[bool, float], None]) -> None:
-        """Ping ``address`` under this member's own name, to find out whether a copy of this member runs there.
+        """Check whether a copy of this member runs at ``address``, by sending a ping addressed to this member's name.
 
         The ping uses TCP, because TCP retransmits lost packets and fails at once if the port is closed.
         """

@@ -26,7 +26,10 @@ class Timer(IntEnum):
 
 
 Key = tuple[Timer, str | int]
-"""A timer's kind and its subject: a member's name, the number of a ping or a request, or "" if it has none."""
+"""Identifies a timer by the pair (kind, subject).
+
+The subject is a member's name, the number of a ping or of a TCP request, or "" for kinds that have only one timer.
+"""
 
 
 class Timers:

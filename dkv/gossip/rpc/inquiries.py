@@ -27,7 +27,8 @@ from dkv.gossip.wire.serf_messages import Filter, NodeFilter, TagFilter
 class KeyTally:
     """Adds up the members' answers to a query about encryption keys.
 
-    ``nodes`` is the number of answers expected. ``lists`` is true for list-keys, whose report includes the keys.
+    ``nodes`` is the number of answers expected. ``lists`` is true if the query is list-keys. The report then also
+    includes the keys that the members have.
     """
 
     def __init__(self, nodes: int, *, lists: bool) -> None:
@@ -84,10 +85,10 @@ _KEY_QUERIES: Final = {
 
 
 class RpcInquiries:
-    """Runs one RPC connection's queries.
+    """Runs the Serf queries that the client of one RPC connection starts.
 
-    ``answer(sequence, error, body)`` sends the response to a request. ``record(data)`` sends one item of a query's
-    results, which is dropped if the client does not keep up.
+    The callback ``answer(sequence, error, body)`` sends the response to a request. The callback ``record(data)`` sends
+    one result of a query. Such a result is dropped if the client reads too slowly.
     """
 
     def __init__(self, serf: Serf, answer: Callable[[int, str, bytes], None], record: Callable[[bytes], None]) -> None:

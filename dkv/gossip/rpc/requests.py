@@ -45,7 +45,10 @@ class ForceLeave(msgspec.Struct, frozen=True):
 
 
 class Join(msgspec.Struct, frozen=True):
-    """Join the cluster through ``existing`` (``host:port``). With ``replay``, earlier user events are delivered."""
+    """The RPC command to join the cluster through the members in ``existing``, each given as ``host:port``.
+
+    With ``replay``, user events that were sent before the join are delivered too.
+    """
 
     existing: tuple[str, ...]
     replay: bool
@@ -97,7 +100,10 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Respond(msgspec.Struct, frozen=True):
-    """Answer a query that the client received on an event stream. ``id`` is the id that came with the query."""
+    """The RPC command with which a client answers a Serf query.
+
+    ``id`` is the id that the client received together with the query, on its event stream.
+    """
 
     id: int
     payload: bytes
@@ -132,7 +138,10 @@ class ChangeKeys(msgspec.Struct, frozen=True):
 
 
 class Unsupported(msgspec.Struct, frozen=True):
-    """An unknown command. The end of its body cannot be found, so the server sends an error and disconnects."""
+    """An RPC command that this server does not know.
+
+    The server cannot tell where the next request begins, so it sends an error and closes the connection.
+    """
 
     command: str
 

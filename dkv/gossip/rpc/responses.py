@@ -1,8 +1,9 @@
 """Encodes the responses of an agent's RPC port: a header (Error, Seq), and a body if the command has one.
 
-After its response, a subscription or a query continues with *records*, one for each event, log line or answer. Each
-record follows a header with the sequence number of the original request. Text and bytes are encoded as two different
-types, as in the current msgpack specification.
+A subscription or a query sends more than one message. The response is followed by *records*, one for each event, log
+line or answer. Each record has a header of its own, with the sequence number of the original request.
+
+Text and bytes are encoded as two different types, as in the current msgpack specification.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ def stats_body(stats: Mapping[str, Mapping[str, str]]) -> bytes:
 
 
 def keys_body(report: KeyReport) -> bytes:
-    """Encode the body of the response to any of the four key commands. It is sent even with an error."""
+    """Encode the body of the response to a command that lists, installs, activates or removes encryption keys.
+
+    The body is sent even if the response reports an error.
+    """
     holders = report.keys.items() if report.keys is not None else ()
     keys = msgpack.mapping((new_text(key), integer(count)) for key, count in holders)
     return msgpack.fields(
@@ -74,12 +78,12 @@ def no_coordinate_body() -> bytes:
 
 
 def member_record(event: str, members: Sequence[Member]) -> bytes:
-    """Encode a stream's record of a member event. ``event`` is a value of ``MemberChange``."""
+    """Encode a member event for an RPC client's event stream. ``event`` is a value of ``MemberChange``."""
     return msgpack.fields({"Event": new_text(event), "Members": array([_pack_member(member) for member in members])})
 
 
 def user_record(ltime: int, name: str, payload: bytes, *, coalesce: bool) -> bytes:
-    """Encode a stream's record of a user event."""
+    """Encode a user event for an RPC client's event stream."""
     return msgpack.fields(
         {
             "Event": new_text("user"),

@@ -1,8 +1,9 @@
-"""The state of one RPC connection (``serf members`` and the like), without I/O.
+"""The state of one RPC connection, as opened by commands such as ``serf members``. This module does no I/O.
 
-``receive`` takes bytes, ``deliver`` and ``log`` take events, and ``data_to_send`` returns bytes. The I/O layer (the
-*shell*) resolves host names for joins (``pending_joins``). The session behaves like Serf's agent, down to the wording
-of errors, which scripts read.
+``receive`` takes the client's bytes, ``deliver`` takes gossip events, and ``log`` takes log lines. ``data_to_send``
+returns the bytes for the client. If a join names a host, the I/O layer must resolve that name (see ``pending_joins``).
+
+The session behaves like HashiCorp's Serf agent. Even the error messages are the same, because scripts parse them.
 """
 
 from __future__ import annotations
@@ -72,19 +73,26 @@ def select(members: Iterable[Member], wanted: Members) -> list[Member]:
 
 
 def _anchored(pattern: str) -> Expression:
-    """Anchor a pattern as Serf does, without a group: ``a|b`` becomes ``^a|b$``."""
+    """Compile ``pattern`` with ``^`` before it and ``$`` after it.
+
+    As in Serf, the pattern is not put in parentheses first, so ``a|b`` becomes ``^a|b$``.
+    """
     return Expression(f"^{pattern}$")
 
 
 VERSION: Final = 1
 
 RECORDS_BYTES_MAX: Final = 1024 * 1024
-"""The amount of unsent output beyond which *records* (streamed events, log lines and query answers) are dropped, as
-Serf's agents do. It bounds the memory for a client that does not read.
+"""If an RPC connection has more unsent output than this, new events, log lines and query answers are dropped.
+
+This limits the memory used for a client that does not read. HashiCorp's Serf agents drop such messages too.
 """
 
 OUTPUT_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The amount of unsent output above which the connection is closed. It holds several responses of maximum size."""
+"""An RPC connection is closed if it has more unsent output than this.
+
+The limit leaves room for several responses of the maximum size.
+"""
 
 NO_COORDINATES: Final = "this member keeps no network coordinates"
 
@@ -115,9 +123,11 @@ class RpcSession:
         token: str = "",
         own_tags: frozenset[str] = frozenset(),
     ) -> None:
-        """Create a session. ``stats`` returns further sections for ``serf info``.
+        """Create an RPC session.
 
-        Clients must present ``token``, unless it is empty. Operators may not change the tags in ``own_tags``.
+        The callback ``stats`` returns additional sections for the output of ``serf info``. If ``token`` is not empty,
+        the client must authenticate with it. ``own_tags`` names the tags that the node sets itself, which clients may
+        not change.
         """
         self.closed = False
         self._kernel = kernel
@@ -164,7 +174,10 @@ class RpcSession:
     def looked_up(
         self, pending_join: PendingJoin, addresses: Sequence[Address], failures: Mapping[str, str], now: float
     ) -> None:
-        """Start a pending join with the resolved ``addresses``. ``failures`` says why other names did not resolve."""
+        """Continue a join request after its host names have been resolved to ``addresses``.
+
+        ``failures`` maps each name that could not be resolved to the reason.
+        """
         try:
             number = self._kernel.join(addresses, now, replay=pending_join.replay)
         except Leaving as error:
@@ -254,9 +267,10 @@ class RpcSession:
         self._answer(sequence)
 
     def _perform_with_body(self, request: Request, now: float) -> None:
-        """Perform a command that needs more than an immediate, empty response.
+        """Perform an RPC command whose result is more than an immediate, empty response.
 
-        These are the commands whose response has a body, is sent later, or is followed by a stream of records.
+        There are three cases: the response has a body, the response is sent later, or it is followed by a stream of
+        events, log lines or query answers.
         """
         sequence = request.sequence
         command = request.command

@@ -65,7 +65,10 @@ class Refused(Exception):
 
 
 class _Filter(msgspec.Struct, frozen=True):
-    """Selects events of one ``kind``, and, if ``name`` is not empty, only user events or queries of that name."""
+    """A filter for an RPC client's event stream, which selects the events of one ``kind``.
+
+    If ``name`` is not empty, only user events or queries with that name are selected.
+    """
 
     kind: str
     name: str = ""
@@ -88,7 +91,10 @@ def _read_filters(kinds: str) -> tuple[_Filter, ...]:
 
 
 class Subscriptions:
-    """A connection's event streams and log monitor, by the sequence number of the request that opened each."""
+    """The event streams and the log subscription of one RPC connection.
+
+    Each is identified by the sequence number of the request that opened it.
+    """
 
     def __init__(self) -> None:
         self._streams: dict[int, tuple[_Filter, ...]] = {}
@@ -126,7 +132,7 @@ class Subscriptions:
         return self._queries.get(id)
 
     def records(self, event: StreamedEvent) -> list[bytes]:
-        """Encode the event once for each stream that selects it."""
+        """Return one encoded message for each of the client's event streams whose filter matches ``event``."""
         kind, name = _kind(event)
         listening = [
             sequence for sequence, filters in self._streams.items() if any(each.passes(kind, name) for each in filters)
@@ -163,7 +169,10 @@ class Subscriptions:
 
 
 def _kind(event: StreamedEvent) -> tuple[str, str]:
-    """Return an event's kind, as filters name it, and the name of the user event or query."""
+    """Return an event's ``(kind, name)``, for matching against stream filters such as ``user:deploy``.
+
+    Only user events and queries have a name.
+    """
     match event:
         case MemberEvent():
             return event.change, ""

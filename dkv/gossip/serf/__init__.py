@@ -1,1 +1,1 @@
-"""The Serf layer on top of SWIM: join and leave intents, Lamport clocks, user events, queries and the snapshot."""
+"""The Serf layer on top of SWIM: join and leave announcements, Lamport clocks, user events, queries and snapshots."""

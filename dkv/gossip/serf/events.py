@@ -42,7 +42,10 @@ class QueryKey(msgspec.Struct, frozen=True):
 
 
 class MemberEvent(msgspec.Struct, frozen=True):
-    """A member's status or tags changed. ``member`` has the new state, or the last one if it was reaped (forgotten)."""
+    """A member's status or tags have changed.
+
+    ``member`` is the new state. If the member was removed from the member list (*reaped*), it is the last known state.
+    """
 
     change: MemberChange
     member: Member
@@ -97,9 +100,9 @@ class QueryFinished(msgspec.Struct, frozen=True):
 class NameConflictSettled(msgspec.Struct, frozen=True):
     """The result of the cluster's vote on which of two members with the same name may keep that name.
 
-    ``responses`` is the number of members that answered. ``matching`` is how many of them know the name by this
-    member's address. If ``lost`` is true, this member should shut down as Serf's agents do, because the cluster can
-    have only one member per name.
+    ``responses`` is the number of members that answered. ``matching`` is how many of them have this member's address on
+    record for the name. If ``lost`` is true, this member should shut down, as HashiCorp's Serf agents do, because each
+    name must be unique in the cluster.
     """
 
     lost: bool
@@ -132,7 +135,7 @@ class JoinSettled(msgspec.Struct, frozen=True):
 
 
 class SendUserMessage(msgspec.Struct, frozen=True):
-    """Send ``payload`` once over UDP, as a user message in a packet of its own."""
+    """Asks the SWIM layer to send ``payload`` once over UDP, in a packet of its own."""
 
     address: Address
     payload: bytes
@@ -157,9 +160,10 @@ class Rekey(msgspec.Struct, frozen=True):
 
 
 class LeaveSwim(msgspec.Struct, frozen=True):
-    """Asks the SWIM layer to announce this member as dead (``Swim.leave``), as a step of a graceful leave.
+    """Asks the SWIM layer to announce that this member is gone (``Swim.leave``).
 
-    It is emitted after the Serf layer has broadcast this member's intent to leave.
+    This is the second step of a graceful leave. It follows the Serf layer's broadcast that this member intends to
+    leave.
     """
 
 

@@ -11,7 +11,7 @@ from typing import Final
 EXPRESSION_CHARACTERS_MAX: Final = 1024
 """The maximum length of a regular expression, which limits the time to parse it.
 
-A whole Serf query is limited to the same number of bytes.
+An entire Serf query may have at most 1,024 bytes, so its expressions cannot be longer than this anyway.
 """
 
 STATES_MAX: Final = 1000
@@ -29,9 +29,10 @@ class BadExpression(ValueError):
 
 
 class Expression:
-    """A compiled expression. The constructor raises ``BadExpression``.
+    """A compiled regular expression. The constructor raises ``BadExpression``.
 
-    ``states_max`` limits its compiled size (``states``), so that several expressions can share one budget.
+    ``states`` is the size of the compiled expression, in RE2 instructions, and may be at most ``states_max``. A caller
+    can lower ``states_max`` to limit the total size of several expressions.
     """
 
     def __init__(self, pattern: str, *, states_max: int = STATES_MAX) -> None:

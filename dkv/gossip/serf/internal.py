@@ -1,7 +1,8 @@
-"""Answers Serf's internal queries, about name conflicts and encryption keys. Users never see these.
+"""Answers Serf's internal queries, which are about name conflicts and encryption keys. Users never see them.
 
-Every member must answer them. A missing answer in a name conflict can make a peer lose the vote on its name, and a
-missing answer about keys makes ``serf keys`` fail for the whole cluster.
+Every member must answer these queries. When two members use the same name, the answers are the votes on which one keeps
+it, so a missing answer can make a peer lose its name. A missing answer about keys makes ``serf keys`` fail for the
+whole cluster.
 """
 
 from __future__ import annotations
@@ -67,9 +68,9 @@ def reply(
 
 
 def _reply_about_conflict(payload: bytes, us: str, member_of: Callable[[str], Member | None]) -> InternalAnswer:
-    """Answer a name conflict query with the member that this member knows under the disputed name.
+    """Answer a query about a name that two members both use, with our member list's entry for that name.
 
-    If the disputed name is this member's own (``us``), no answer is sent.
+    No answer is sent if the disputed name is our own (``us``).
     """
     name = payload.decode(errors="replace")
     return _SILENCE if name == us else InternalAnswer(encode_member(member_of(name)))

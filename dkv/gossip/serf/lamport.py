@@ -1,7 +1,9 @@
-"""A Lamport clock, which orders messages without a wall clock. Serf has one each for members, events and queries.
+"""A Lamport clock, which orders messages without using a wall clock.
 
-A message carries the current time. The sender then advances its clock as for a received message, so that its next
-message has a later time.
+Serf has three such clocks: for membership changes, for user events and for queries.
+
+Each message carries the current time of its sender's clock. The sender then advances the clock past that time, just as
+a receiver does, so that its next message has a later time.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from dkv.gossip.wire.particulars import U64_MAX
 LTIME_MAX: Final = 2**63
 """Received Lamport times at or above this value are rejected.
 
-A forged time of 2^64 - 1 wraps the clocks of HashiCorp's Serf agents to 0, and would push this member's clock beyond
-what can be encoded. Real clocks count messages and never come near this limit. The limit is not applied to the messages
-that this member sends.
+Real clocks count messages and never come near this limit, so such a time must be forged. A time of 2^64 - 1 would
+advance this member's clock to a value too large to encode. (In HashiCorp's Serf agents, it wraps the clock to 0.) The
+limit is not applied to the messages that this member sends.
 """
 
 

@@ -54,9 +54,10 @@ class Outflow:
         return not (self.intents or self.queries or self.events)
 
     def take(self, overhead_bytes: int, limit_bytes: int, members: int) -> list[bytes]:
-        """Take the payloads for one packet of ``limit_bytes``, in which each also needs ``overhead_bytes``.
+        """Return queued Serf messages that fit into one packet of ``limit_bytes``, and count them as sent.
 
-        ``members`` is the cluster's size, which determines how often a message is sent.
+        Each message takes its own size plus ``overhead_bytes`` in the packet. ``members`` is the cluster's size, which
+        determines how many times each message is sent.
         """
         transmits_max = self._profile.retransmit_limit(members)
         taken: list[bytes] = []

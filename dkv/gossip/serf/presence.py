@@ -1,8 +1,8 @@
-"""One member's part in Serf's membership protocol.
+"""Serf's membership protocol, as run by one member.
 
-It applies and broadcasts *intents*, which are a member's announcements that it joins or leaves. It also tries to
-reconnect to failed members, *reaps* (forgets) members that are long gone, and leaves gracefully. The module ``roster``
-keeps the member list.
+This module applies and broadcasts *intents*, which are announcements that a member joins or leaves. It also tries to
+reconnect to failed members, removes (*reaps*) members that have been gone for a long time, and carries out this
+member's graceful leave. The member list itself is in the module ``roster``.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class Departure:
 REAP_INTERVAL_S: Final = 15.0
 RECONNECT_INTERVAL_S: Final = 30.0
 RECONNECT_TIMEOUT_S: Final = 24 * 3600.0
-"""How long a failed member is remembered, and may be reconnected."""
+"""How long a failed member stays in the member list. During this time, the other members try to reconnect to it."""
 TOMBSTONE_TIMEOUT_S: Final = 24 * 3600.0
 """How long a member that has left is remembered, so that old gossip messages cannot mark it as alive again.
 
@@ -110,11 +110,11 @@ This value and the three constants above it are Serf's defaults.
 """
 
 DIRECT_LEAVES_MAX: Final = 64
-"""A leaving member also notifies each other member directly, if there are at most this many of them.
+"""The maximum number of peers for which a leaving member also sends its leave announcement to each peer directly.
 
-HashiCorp's Serf only broadcasts the leave intent. But a small cluster sends each broadcast only a few times (twice per
-member in the ``local`` timing profile). So one member in eight would miss the intent, and would treat the leave as a
-failure.
+HashiCorp's Serf only broadcasts the announcement. But a small cluster sends each broadcast only a few times (twice per
+member in the ``local`` timing profile). So one member in eight would miss the announcement, and would treat the leave
+as a failure.
 """
 
 SwimMemberEvent = events.MemberJoined | events.MemberUpdated | events.MemberFailed | events.MemberLeft
@@ -175,12 +175,12 @@ class Presence:
     def merge_left(self, name: str, ltime: int, now: float) -> None:
         """Apply a peer's report that the member ``name`` has left the cluster.
 
-        ``ltime`` is the Lamport time of that member's last join or leave announcement (*intent*). As in HashiCorp's
-        Serf, the report is treated as a leave intent at ``ltime + 1``. That way it also takes effect if this member saw
-        the intent at ``ltime`` and then saw the member fail.
+        ``ltime`` is the Lamport time of the last join or leave announcement about ``name``. As in HashiCorp's Serf, the
+        report is treated as a new leave announcement at ``ltime + 1``. An announcement at ``ltime`` itself would be
+        ignored if we had already seen that time, and a member that we list as failed would never be marked as left.
 
-        HashiCorp's Serf does this even for members that it already lists as left, so their Lamport times grow with
-        every exchange. Here the time of such a member is only raised to ``ltime``.
+        If we already list the member as left, its Lamport time is only raised to ``ltime``. HashiCorp's Serf adds 1 in
+        that case too, so that the time grows with every exchange of states.
         """
         entry = self.roster.get(name)
         if entry is not None and entry.status is Status.LEFT:
@@ -247,9 +247,10 @@ class Presence:
             self._maybe_reconnect()
 
     def _maybe_reconnect(self) -> None:
-        """Try to reconnect to a random failed member, with a probability that depends on the numbers of members.
+        """Possibly try to reconnect to one failed member, chosen at random.
 
-        The probability makes the whole cluster try each failed member about once per ``RECONNECT_INTERVAL_S``.
+        The probability of an attempt is the number of failed members divided by the number of running members. So the
+        cluster as a whole tries each failed member about once per ``RECONNECT_INTERVAL_S``.
         """
         failed = self.roster.with_status(Status.FAILED)
         present = len(self.roster.with_status(Status.ALIVE, Status.LEAVING))

@@ -54,7 +54,10 @@ if TYPE_CHECKING:
 
 
 SLOTS: Final = 512
-"""To detect duplicates, queries are remembered for this many of the latest Lamport times (Serf's QueryBuffer)."""
+"""The size of the buffer that detects duplicate queries (Serf's QueryBuffer).
+
+It has one slot per Lamport time, so it remembers the queries of the latest 512 Lamport times.
+"""
 
 QUERIES_PER_TIME_MAX: Final = 256
 """The maximum number of queries accepted with the same Lamport time.
@@ -219,7 +222,10 @@ OPEN_MAX: Final = 1024
 """The maximum number of unfinished queries started by this member. Further queries are refused until one ends."""
 
 ANSWERERS_MAX: Final = 16 * 1024
-"""The maximum number of members whose answers to one query are accepted. It is limited as answers can be forged."""
+"""The maximum number of members whose answers to one query are accepted.
+
+Without a limit, forged answers could use any amount of memory.
+"""
 
 
 class TooManyQueries(Exception):
@@ -242,7 +248,7 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def default_timeout_s(profile: Profile, members: int) -> float:
-    """Return Serf's default query timeout, which grows with the gossip rounds needed to reach all members."""
+    """Return Serf's default query timeout. It grows with the cluster, because a query then needs more gossip rounds."""
     return profile.gossip_interval_s * QUERY_TIMEOUT_MULT * math.ceil(math.log10(members + 1))
 
 
@@ -292,7 +298,11 @@ class OpenQueries:
         self._by_key[key] = _Open(deadline)
 
     def take(self, response: QueryResponse) -> QueryAcked | QueryAnswered | None:
-        """Convert a response to an event. Returns None if it is unknown, late, or a duplicate from a relay."""
+        """Convert a response to one of this member's queries into an event.
+
+        Returns None if the query is unknown or has ended, or if the response is a duplicate. Duplicates occur because a
+        response may also be relayed through other members.
+        """
         key = QueryKey(response.ltime, response.id)
         query = self._by_key.get(key)
         if query is None:
@@ -317,10 +327,11 @@ class OpenQueries:
 
 
 class Vote:
-    """Resolves a name conflict by a vote: the query ``key`` asks all members which address they know for the name.
+    """A vote on whether this member may keep its name, which another member also uses.
 
-    By Serf's rule, this member keeps its name if at least ``n // 2 + 1`` of the ``n`` answers contain its ``address``.
-    If there are no answers, it loses the name.
+    The query ``key`` asks all members which address they have on record for the name. By Serf's rule, this member keeps
+    the name if a majority of the answers (``n // 2 + 1`` of ``n``) give its ``address``. If there are no answers, it
+    loses the name.
     """
 
     def __init__(self, key: QueryKey, address: Address) -> None:
@@ -354,7 +365,7 @@ _RELAYING_PROTOCOL: Final = 5
 
 
 class Inquiries:
-    """Asks and answers the queries of the member ``name``. ``keyring`` is None without encryption."""
+    """Sends and answers Serf queries on behalf of the member ``name``. ``keyring`` is None if encryption is off."""
 
     def __init__(
         self,
@@ -406,9 +417,10 @@ class Inquiries:
         self._emit(event)
 
     def settle_name(self, now: float) -> None:
-        """Start a cluster-wide vote on whether this member keeps its disputed name, unless such a vote is running.
+        """Start a cluster-wide vote on whether this member may keep its name, which another member also uses.
 
-        If the vote cannot start, it is not retried here, because the name conflict will be reported again.
+        This does nothing if a vote is already running. If the vote cannot be started, no retry is scheduled, because
+        the name conflict will be reported again.
         """
         if self._vote is not None:
             return

@@ -38,9 +38,10 @@ from dkv.gossip.wire.serf_messages import JoinIntent, LeaveIntent
 
 
 RECENT_INTENT_TIMEOUT_S: Final = 300.0
-"""How long a join or leave announcement about an unknown member is kept (Serf's RecentIntentTimeout).
+"""How long a join or leave announcement is kept if it is about a member that is not known yet.
 
-The SWIM layer normally reports the member within seconds of its announcement.
+The announcement is applied when the SWIM layer reports the member, which normally happens within seconds. This is
+Serf's RecentIntentTimeout.
 """
 
 RECENT_INTENTS_MAX: Final = 4096
@@ -80,16 +81,17 @@ def judge(intent: Intent, status: Status, status_ltime: int, *, about_us_staying
 
 
 class _Remembered(NamedTuple):
-    """An intent, and the time of its arrival."""
+    """A join or leave announcement (an *intent*), and the time at which it arrived."""
 
     intent: Intent
     since: float
 
 
 class RecentIntents:
-    """The newest join or leave announcement about each member that the SWIM layer has not reported yet.
+    """Holds join and leave announcements about members that the SWIM layer has not reported yet.
 
-    When the collection is full, the oldest announcement is dropped.
+    Only the newest announcement about each member is kept. When the collection is full, the oldest announcement is
+    dropped.
     """
 
     def __init__(self) -> None:
@@ -118,7 +120,10 @@ class RecentIntents:
         return known.intent if known else None
 
     def expire(self, now: float) -> None:
-        """Drop the expired intents. They are stored in the order of their arrival."""
+        """Drop the join and leave announcements that have been stored for ``RECENT_INTENT_TIMEOUT_S`` or longer.
+
+        They are stored in order of arrival, so the search stops at the first one that has not expired.
+        """
         while self._by_name:
             name = next(iter(self._by_name))
             if now - self._by_name[name].since < RECENT_INTENT_TIMEOUT_S:
@@ -134,11 +139,11 @@ The SWIM layer's table has the same limit, but it drops dead members within seco
 
 LEFT_KEPT: Final = 32
 LEFT_S_MIN: Final = 60.0
-"""The minimum time for which a member that has left stays in the member list.
+"""The minimum time for which a member that has left the cluster stays in the member list.
 
-By then the SWIM layer has forgotten the member, and it is dropped unless it is among the last ``LEFT_KEPT`` members
-that left. Otherwise all nodes replaced within a day would enlarge every status report and every exchange of states
-(push/pull).
+After this time the SWIM layer has forgotten the member. Serf's list then keeps only the last ``LEFT_KEPT`` members that
+left. Without that limit, every node that was replaced during the last day would still appear in each status report and
+each exchange of states (push/pull).
 """
 
 _UNKNOWN_VERSIONS: Final = Versions(0, 0, 0, 0, 0, 0)
@@ -146,7 +151,11 @@ _GONE: Final = (Status.FAILED, Status.LEFT)
 
 
 class Entry(msgspec.Struct):
-    """One member's entry, with the Lamport time of its last intent and the time at which it failed or left."""
+    """One member's entry in Serf's member list.
+
+    It includes the Lamport time of the member's last join or leave announcement, and the time at which the member
+    failed or left.
+    """
 
     member: Member
     status_ltime: int = 0
@@ -163,8 +172,8 @@ class Entry(msgspec.Struct):
 class Roster:
     """Serf's member list, as seen by the member ``name``.
 
-    If a leave announcement asks to remove (*prune*) a member that is still leaving, the removal waits for
-    ``prune_delay_s``.
+    A leave announcement can request that the member be removed from the list (*pruned*). If the member is still in the
+    process of leaving, its removal is delayed by ``prune_delay_s``.
     """
 
     def __init__(self, name: str, prune_delay_s: float) -> None:
@@ -241,10 +250,12 @@ class Roster:
     # --- intents ------------------------------------------------------------------------------------------------------
 
     def hear(self, intent: Intent, now: float, *, staying: bool = True) -> tuple[Verdict | None, list[MemberEvent]]:
-        """Apply a join or leave announcement (``intent``), and return its effect and the resulting member events.
+        """Apply a join or leave announcement (``intent``). Return the ``Verdict`` on it, and the resulting member
+        events.
 
-        The effect is None for a new announcement about an unknown member. ``staying`` says whether this member intends
-        to stay in the cluster, which matters for announcements about itself.
+        The verdict is None if the announcement is new and is about an unknown member. ``staying`` is true unless this
+        member is leaving the cluster. While it is true, an announcement that this member leaves gets the verdict
+        ``REFUTE``.
         """
         entry = self._entries.get(intent.node)
         if entry is None:

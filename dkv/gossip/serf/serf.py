@@ -305,8 +305,8 @@ class Serf:
     def _merge(self, user_state: bytes, join: bool, now: float) -> None:
         """Merge a peer's Serf state into this member's.
 
-        The members that have left are merged first. Otherwise their Lamport times would be mistaken for announcements
-        that they joined.
+        The peer's list of members that have left is merged before its table of Lamport times. Each time in that table
+        is applied as a join announcement, so in the opposite order a member that has left would seem to have joined.
         """
         if not user_state:
             return  # The peer runs memberlist without Serf.

@@ -42,9 +42,10 @@ _CLOCK_LINES: Final = {"clock": "members", "event-clock": "events", "query-clock
 
 
 class SnapshotFile:
-    """The content of the snapshot file. Each method that changes it returns the lines to append.
+    """The content of Serf's snapshot file, held in memory.
 
-    With ``rejoin_after_leave``, members are kept after a graceful leave, so that a restart joins them again.
+    Each method that changes the content returns the lines to append to the file. Normally a graceful leave clears the
+    saved members. With ``rejoin_after_leave`` they are kept, so that this member rejoins them after a restart.
     """
 
     def __init__(self, *, rejoin_after_leave: bool = False) -> None:
@@ -66,7 +67,10 @@ class SnapshotFile:
 
     @property
     def alive(self) -> dict[str, Address]:
-        """The addresses to rejoin through after a restart, by member name. They may include our own."""
+        """Maps member names to the addresses that this member contacts after a restart, to rejoin the cluster.
+
+        This member's own address may be among them.
+        """
         return dict(self._alive)
 
     def member(self, event: MemberEvent) -> str:
@@ -97,7 +101,10 @@ class SnapshotFile:
         return lines
 
     def leave(self) -> str:
-        """Record our graceful leave, after which a restart rejoins no member unless ``rejoin_after_leave`` is set."""
+        """Record that this member has left the cluster gracefully, and return the line to append to the snapshot file.
+
+        After a restart, this member then does not rejoin the saved members, unless ``rejoin_after_leave`` is set.
+        """
         self._forget()
         return "leave\n"
 

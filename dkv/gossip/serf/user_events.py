@@ -22,12 +22,12 @@ EVENT_ACCEPTED_BYTES_MAX: Final = 9 * 1024
 RING_BYTES_MAX: Final = 512 * 1024
 """The maximum total size of the user events kept in the ring buffer.
 
-This is half of the size limit for Serf's state in an exchange of states (push/pull). A ring that is full of events of
-the normal maximum size (512 bytes) uses half of this value.
+The buffer is sent to peers as part of Serf's state, and this value is half of the size limit for that state. It is
+twice what 512 events of the normal maximum size (512 bytes) need.
 """
 
 _EVENT_OVERHEAD_BYTES: Final = 16
-"""The approximate bytes that an event takes in a push/pull, besides its name and payload."""
+"""The approximate encoding overhead of one user event in an exchange of states, besides its name and payload."""
 
 
 def check_size(event: UserEvent) -> None:
@@ -70,8 +70,9 @@ class EventRing:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def take(self, event: UserEvent) -> bool:
-        """Store a user event, and return whether it is new. The Lamport clock advances past its time even if
-        it is not.
+        """Store a user event, and return whether it is new.
+
+        The Lamport clock is advanced past the event's time even if the event is a duplicate.
         """
         self._clock.witness(event.ltime)
         size = _size(event)

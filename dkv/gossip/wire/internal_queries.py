@@ -26,9 +26,10 @@ VERSION_FIELDS = ("ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "D
 
 
 class InternalQuery(StrEnum):
-    """The names of internal queries.
+    """The names of Serf's internal queries.
 
-    ``PING`` is only acknowledged. ``CONFLICT`` carries a member's name, and the others carry a ``KeyRequest``.
+    Members acknowledge a ``PING`` query, but send no answer. The payload of ``CONFLICT`` is a member's name, and the
+    payload of the other queries is a ``KeyRequest``.
     """
 
     PING = "_serf_ping"

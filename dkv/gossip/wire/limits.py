@@ -29,7 +29,10 @@ class WrongLabel(BadPacket):
 
 
 class NotOurKey(BadPacket):
-    """A packet cannot be decrypted: the sender's encryption setting differs, its key is unknown, or it is damaged."""
+    """A packet cannot be decrypted.
+
+    Either only one side has encryption turned on, or the sender's key is not in our keyring, or the packet is damaged.
+    """
 
     kind = "encryption"
 
@@ -56,10 +59,11 @@ HashiCorp's Serf agents accept datagrams of any size too, although they send at 
 """
 
 UNWRAPPED_BYTES_MAX = 64 * 1024
-"""The maximum size of one datagram after decompression. It equals what a datagram can hold without compression.
+"""The maximum size of one datagram after decompression.
 
-Members fill packets only to 1,400 bytes before compressing them. The limit is needed because LZW can expand 1,400
-received bytes to 400 KB.
+A limit is needed because LZW can expand 1,400 received bytes to 400 KB. The value is the largest possible size of an
+uncompressed datagram. Real members stay far below it, because they put at most 1,400 bytes into a packet before
+compressing it.
 """
 
 WRAPS_MAX = 4
@@ -69,9 +73,9 @@ HashiCorp's Serf agents use a depth of two: a compressed compound message.
 """
 
 MESSAGES_MAX = 512
-"""The maximum number of messages in one datagram, counting invalid ones.
+"""The maximum number of messages in one datagram, including invalid ones.
 
-This is twice the number that the one-byte count of a compound (multi-message) packet can express.
+A compound (multi-message) packet has a one-byte message count. This limit is twice the range of that count.
 """
 
 NODES_MAX = 16 * 1024
@@ -122,19 +126,25 @@ HashiCorp's Serf agents accept any size, but metadata larger than a packet could
 """
 
 TAGS_MAX = META_ACCEPTED_BYTES_MAX // 2
-"""The most tags of a member. More would not fit into its metadata."""
+"""The maximum number of tags per member. More tags would not fit into the member's metadata."""
 
 FILTERS_MAX = 64
-"""The most filters in a query, and the most names in a filter. An encoded query has at most 1,024 bytes."""
+"""The maximum number of filters in a query, and also of member names in one filter.
+
+For comparison, a whole encoded query has at most 1,024 bytes.
+"""
 
 KEYS_LISTED_MAX = 64
-"""The most keys in an answer to list-keys. An answer has at most 1,024 bytes, and a key takes 25 or more."""
+"""The maximum number of encryption keys accepted in an answer to the list-keys query.
+
+A valid answer stays below this, because it has at most 1,024 bytes and each key takes 25 or more.
+"""
 
 EVENTS_MAX = 4096
-"""The limit on the user events received in an exchange of whole states (a push/pull).
+"""The limit on the user events that are accepted in one exchange of whole states (a push/pull).
 
-It applies both to the number of distinct Lamport times and to the number of events per Lamport time. Serf's EventBuffer
-setting is 512 by default, but can be raised.
+The events come in groups, one for each Lamport time. The limit applies both to the number of groups and to the number
+of events in a group. A Serf agent keeps 512 groups by default, but its EventBuffer setting can raise that.
 """
 
 # --- what is sent -----------------------------------------------------------------------------------------------------

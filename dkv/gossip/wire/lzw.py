@@ -22,9 +22,10 @@ _LITERALS = [bytes((byte,)) for byte in range(256)] + [b"", b""]
 
 
 def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
-    """Decompress LZW data. Raises ``BadPacket`` if it is invalid, has no end code, or exceeds ``bytes_max``.
+    """Decompress LZW data. Raises ``BadPacket`` if it is invalid, has no end code, or expands beyond ``bytes_max``.
 
-    A code may refer to the table entry that it is about to create. A full table stays as it is until a clear code.
+    Two special cases of LZW are handled. A code may refer to the table entry that this same code creates. Once the code
+    table is full, no entries are added until a clear code resets it.
     """
     table = _LITERALS.copy()
     width = _WIDTH_MIN

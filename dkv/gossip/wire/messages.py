@@ -1,10 +1,11 @@
 """memberlist's messages and their encoding: a type byte followed by a msgpack struct.
 
-Fields have memberlist's names, except that ``sequence`` is its SeqNo, ``Address`` its pair of address and port, and
-``Versions`` its Vsn. ``incarnation`` is a counter that a member raises to override older messages about itself.
+Fields have memberlist's names, with three exceptions: ``sequence`` is SeqNo, ``Address`` combines address and port, and
+``Versions`` is Vsn. ``incarnation`` is a counter that a member raises to override older messages about itself.
 
-Decoding refuses what no well-behaved member sends, such as a name that is not text, or a short Vsn, which crashes old
-Serf agents. So every decoded message is safe to store, compare, log and pass on.
+The decoder rejects anything that a correctly working member would not send. Examples are a name that is not text, and a
+Vsn that is too short, which crashes old Serf agents. So every decoded message is safe to store, compare, log and
+forward.
 """
 
 from __future__ import annotations
@@ -55,7 +56,11 @@ class MessageType(IntEnum):
 
 
 class Ping(msgspec.Struct, frozen=True, kw_only=True):
-    """A liveness probe. The receiver sends an ack to ``source``, but only if ``node`` is its own name or is empty."""
+    """A liveness probe for the member named ``node``.
+
+    The receiver sends an ack to ``source``. It ignores the ping if ``node`` is neither empty nor the receiver's own
+    name.
+    """
 
     sequence: int
     node: str = ""
@@ -64,7 +69,10 @@ class Ping(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class IndirectPing(msgspec.Struct, frozen=True, kw_only=True):
-    """A request to ping ``target`` for the sender. With ``nack``, the sender wants a ``Nack`` on timeout."""
+    """A request to ping ``target`` on behalf of the sender.
+
+    If ``nack`` is set and the target does not answer in time, the receiver replies with a ``Nack``.
+    """
 
     sequence: int
     node: str

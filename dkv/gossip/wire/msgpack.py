@@ -46,7 +46,8 @@ _ARRAY: Final = {0xDC: 2, 0xDD: 4}
 _MAP: Final = {0xDE: 2, 0xDF: 4}
 """Maps the first byte of a msgpack map to the width, in bytes, of the length field that follows.
 
-The four tables above do the same for text, binary data, both of those together, and arrays.
+``_TEXT``, ``_BINARY`` and ``_ARRAY`` are the same tables for other types. ``_SIZED`` combines ``_TEXT`` and
+``_BINARY``.
 """
 
 _NUMBER: Final = {
@@ -64,10 +65,10 @@ _NUMBER: Final = {
 
 
 def skim(data: bytes | bytearray, offset: int, pending: int) -> tuple[int, int]:
-    """Skip ``pending`` values from ``offset`` on, as far as ``data`` reaches.
+    """Skip ``pending`` msgpack values, starting at ``offset``. Stop early if ``data`` ends.
 
-    Returns the new offset and the number of values still to skip. Call it again with those when more data has arrived.
-    Raises ``BadPacket`` at a byte that cannot begin a value.
+    Returns the new offset and the number of values that remain to be skipped. When more data has arrived, call this
+    again with those two numbers. Raises ``BadPacket`` at a byte that cannot begin a value.
     """
     size = len(data)
     while pending and offset < size:
@@ -112,7 +113,7 @@ def end_of(data: bytes, offset: int) -> int:
 
 
 def shown(data: bytes) -> str:
-    """Decode any bytes for a log or terminal, replacing what is invalid or unprintable."""
+    """Decode arbitrary bytes as text for a log or terminal. Invalid and unprintable characters are replaced."""
     text = data.decode(errors="replace")
     return text if text.isprintable() else "".join(c if c.isprintable() else "\ufffd" for c in text)
 
@@ -271,7 +272,9 @@ class Value:
         return data
 
     def _container(self, fixed: int, widths: dict[int, int], kind: str, length_max: int) -> tuple[int, int]:
-        """Return a container's number of entries, and the offset of the first."""
+        """Read the header of a msgpack array or map. Return the number of entries, and the offset of the
+        first entry.
+        """
         head = self._data[self._offset]
         if head == 0xC0:
             count = 0
@@ -330,7 +333,7 @@ new_binary: Final[Callable[[bytes], bytes]] = msgspec.msgpack.encode
 
 
 def raw(value: bytes) -> bytes:
-    """Encode bytes with the raw type of old msgpack, for gossip."""
+    """Encode bytes for gossip, which uses the "raw" type of the old msgpack specification for both text and bytes."""
     size = len(value)
     if size < 32:
         return bytes((0xA0 | size,)) + value
@@ -343,7 +346,7 @@ def raw_or_nil(value: bytes | None) -> bytes:
 
 
 def text(value: str) -> bytes:
-    """Encode text with the raw type of old msgpack, for gossip."""
+    """Encode text for gossip, which uses the "raw" type of the old msgpack specification for both text and bytes."""
     return raw(value.encode())
 
 
@@ -353,7 +356,10 @@ def array(elements: Sequence[bytes]) -> bytes:
 
 
 def mapping(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Encode a map of keys and values that are already encoded. The order is kept; Go accepts any."""
+    """Encode a msgpack map from keys and values that are already encoded.
+
+    The pairs are not sorted, because Go's decoder accepts them in any order.
+    """
     parts = [part for pair in pairs for part in pair]
     size = len(parts) // 2
     if size < 16:

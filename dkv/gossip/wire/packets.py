@@ -35,7 +35,7 @@ from dkv.gossip.wire.msgpack import Fields, fields_of
 from dkv.gossip.wire.particulars import U16_MAX
 
 PART_OVERHEAD_BYTES: Final = 2
-"""The bytes that a compound needs for each part's length."""
+"""The size of the length field that each message needs in a compound (multi-message) packet."""
 
 _COMPOUND_HEADER_BYTES = 2
 _CRC = struct.Struct(">BI")
@@ -43,9 +43,11 @@ _LABEL_BYTES_MAX = 255
 
 
 class Envelope(msgspec.Struct, frozen=True):
-    """The label and keyring that a cluster's members share. With a keyring, only encrypted traffic is accepted.
+    """The cluster label and the encryption keyring, which all members of a cluster share.
 
-    The label separates clusters that share ports (memberlist >= 0.3; Serf's agents have none).
+    If there is a keyring, only encrypted traffic is accepted. The label is a name sent with each packet, which keeps
+    clusters apart that use the same ports. memberlist supports labels from version 0.3 on, but HashiCorp's Serf agents
+    use none.
     """
 
     label: bytes = b""
@@ -66,7 +68,7 @@ PLAIN: Final = Envelope()
 
 
 class Packet(NamedTuple):
-    """A decoded datagram. ``rejected`` has a reason for each part that was not understood."""
+    """A decoded datagram. ``rejected`` holds an error message for each message in it that could not be decoded."""
 
     messages: tuple[Message, ...]
     rejected: tuple[str, ...] = ()
@@ -122,7 +124,10 @@ def decompress(fields: Fields, bytes_max: int) -> bytes:
 
 
 def label_header(label: bytes) -> bytes:
-    """Encode the label's header, which precedes a packet or request. It is empty without a label."""
+    """Encode the header that carries the cluster's label at the start of a packet or TCP request.
+
+    Returns empty bytes if the cluster has no label.
+    """
     return bytes((MessageType.LABEL, len(label))) + label if label else b""
 
 
@@ -182,7 +187,7 @@ class _Unwrapping:
 
 
 def _parts(data: bytes) -> list[bytes]:
-    """Split a compound into its parts, leaving out truncated ones."""
+    """Split a compound (multi-message) packet into its messages. Truncated messages are left out."""
     count = data[1] if len(data) > 1 else 0
     begin = 2 + 2 * count
     if len(data) < begin:

@@ -29,7 +29,11 @@ class Address(NamedTuple):
 
 
 class Versions(NamedTuple):
-    """A member's lowest, highest and current version of memberlist's protocol and of Serf's (the "delegate")."""
+    """The lowest, highest and current protocol versions of a member, for each of two protocols.
+
+    The ``protocol`` fields are for memberlist. The ``delegate`` fields are for Serf, which memberlist calls its
+    delegate.
+    """
 
     protocol_min: int
     protocol_max: int

@@ -55,9 +55,10 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PushPull(msgspec.Struct, frozen=True, kw_only=True):
-    """The sender's whole state. ``join`` is set if either side is joining.
+    """The sender's whole state, which two members exchange over TCP.
 
-    ``user_state`` is an encoded ``SerfState``. ``left_out`` counts invalid entries, and is not sent.
+    ``join`` is set if either member is joining the cluster. ``user_state`` is an encoded ``SerfState``. ``left_out`` is
+    not a wire field: the decoder sets it to the number of invalid entries that it skipped.
     """
 
     join: bool
@@ -67,7 +68,10 @@ class PushPull(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The start of a push/pull. It announces the number of member entries and the size of the user state."""
+    """The header of a state exchange (push/pull) message.
+
+    It gives the number of member entries that follow, and the size of the Serf layer's state (the *user state*).
+    """
 
     join: bool
     nodes: int
@@ -134,7 +138,7 @@ def _pack_node(node: NodeState) -> bytes:
 
 
 class PastEvent(msgspec.Struct, frozen=True):
-    """A recent user event, as a push/pull carries it."""
+    """A recent user event, in the form that is sent in an exchange of states (a push/pull)."""
 
     name: str
     payload: bytes = b""
@@ -148,10 +152,12 @@ class PastEvents(msgspec.Struct, frozen=True):
 
 
 class SerfState(msgspec.Struct, frozen=True, kw_only=True):
-    """Serf's part of a push/pull: its three Lamport clocks, the members' intents, and recent user events.
+    """The Serf layer's state, as it is sent in an exchange of whole states (a push/pull).
 
-    An *intent* is a member's announcement that it joins or leaves. ``status_ltimes`` has the Lamport time of each
-    member's last intent (0 if none), also for ``left_members``. ``left_out`` counts invalid entries, and is not sent.
+    It consists of three Lamport clocks, the members' statuses, and recent user events. ``status_ltimes`` maps each
+    member to the Lamport time of its last join or leave announcement, or to 0 if there was none. It also covers the
+    members in ``left_members``. ``left_out`` is not a wire field: the decoder sets it to the number of invalid entries
+    that it skipped.
     """
 
     ltime: int
@@ -187,7 +193,7 @@ def encode_state(state: SerfState, *, ring_slots: int = 0) -> bytes:
 
 
 def decode_state(user_state: bytes) -> SerfState:
-    """Decode the user state of a push/pull. Raises ``BadPacket``."""
+    """Decode the Serf layer's state, as received in an exchange of states (a push/pull). Raises ``BadPacket``."""
     if user_state[:1] != bytes((SerfType.PUSH_PULL,)):
         raise BadPacket("the push/pull user state is not in Serf's format")
     fields = fields_of(user_state, 1)

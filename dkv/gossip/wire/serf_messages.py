@@ -1,7 +1,9 @@
-"""Serf's messages and their encoding: a type byte and a msgpack struct, inside a user message of memberlist.
+"""Serf's messages and their encoding: a type byte and a msgpack struct, inside a memberlist ``User`` message.
 
-A member must forward a message's original bytes, and never encode a decoded message again. ``ltime`` is always a
-Lamport time, from the clock for members, events or queries.
+To forward a message, a member must send the bytes that it received, and must not encode the decoded message again.
+
+A field named ``ltime`` is a Lamport time. Membership changes, user events and queries each have their own Lamport
+clock.
 """
 
 from __future__ import annotations
@@ -129,7 +131,10 @@ class LeaveIntent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UserEvent(msgspec.Struct, frozen=True, kw_only=True):
-    """An event that an operator broadcasts to all members. With ``coalesce``, only the newest of each name matters."""
+    """An event that an operator broadcasts to all members.
+
+    If ``coalesce`` is set, a receiver needs only the newest event with this name, and may skip older ones.
+    """
 
     ltime: int
     name: str

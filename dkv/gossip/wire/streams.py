@@ -41,9 +41,9 @@ over TCP.
 
 NOT_ENCRYPTED: Final = "Encryption is configured but remote state is not encrypted"
 NOT_DECRYPTABLE: Final = "Remote state is encrypted and encryption is not configured"
-"""Serf's error text, for an ``ErrorReply``, when a member without a keyring receives an encrypted message.
+"""The error message with which a member that has no keyring answers an encrypted TCP message.
 
-``NOT_ENCRYPTED`` above is Serf's text for the opposite case.
+``NOT_ENCRYPTED`` is the message for the opposite case. Both copy Serf's wording, and are sent in an ``ErrorReply``.
 """
 
 _FRAME = struct.Struct(">BI")
@@ -58,8 +58,8 @@ Reading = Generator[None, None, T]
 def encode_stream(message: StreamMessage, envelope: Envelope = PLAIN, *, dialling: bool, nonce: bytes = b"") -> bytes:
     """Encode a message for TCP. Raises ``TooLarge``.
 
-    ``dialling`` is set on the side that connected, whose message is the request. With a keyring, ``nonce`` must be 12
-    fresh random bytes.
+    Set ``dialling`` if this side opened the connection, so that the message is a request and not an answer. If
+    encryption is on, ``nonce`` must be 12 fresh random bytes.
     """
     data = _encode(message)
     if len(data) > STREAM_BYTES_MAX:
@@ -166,7 +166,10 @@ def _read_request(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]
 
 
 def _read_sealed(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]:
-    """Read a message after its label. It must be encrypted if and only if the cluster has a keyring."""
+    """Read a TCP message whose cluster label has already been consumed.
+
+    The message must be encrypted if the cluster has a keyring, and unencrypted otherwise.
+    """
     encrypted = (yield from buffer.first()) == MessageType.ENCRYPT
     if envelope.keyring is None:
         if encrypted:

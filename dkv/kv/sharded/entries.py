@@ -25,8 +25,10 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Begin(_Stored, frozen=True, tag=1):
-    """The log command that turns sharding on. Group 1 (the *home* group), the only group so far, then owns
-    all slots.
+    """The log command that turns sharding on.
+
+    At this point the cluster has only one Raft group, group 1 (the *home* group). It becomes the owner of all slots
+    (hash classes of keys).
     """
 
 
@@ -37,10 +39,10 @@ Placed = list[tuple[int, Result]]
 
 
 class TxnId(_Stored, frozen=True):
-    """Identifies a transaction over several groups.
+    """Identifies a transaction that spans several Raft groups.
 
-    ``node`` is the coordinator, and ``number`` grows with each of its transactions. ``life`` is a random number that
-    changes when the node restarts.
+    ``node`` is the node that coordinates the transaction, and ``number`` increases with each transaction of that node.
+    ``life`` is a random number that the node chooses anew at each restart.
     """
 
     node: str
@@ -49,9 +51,10 @@ class TxnId(_Stored, frozen=True):
 
 
 class Anchor(_Stored, frozen=True):
-    """The idempotency id and fingerprint of a transaction that spans several Raft groups.
+    """The idempotency id of a transaction that spans several Raft groups, with the hash of the transaction's command.
 
-    Only one of those groups stores the id and the transaction's result: the group whose ``Part`` contains this object.
+    Only one of those groups stores the id and the transaction's result. The coordinator chooses that group by putting
+    this object into the group's ``Part`` of the transaction.
     """
 
     id: Id | MarkedId
@@ -59,10 +62,10 @@ class Anchor(_Stored, frozen=True):
 
 
 class Part(_Stored, frozen=True):
-    """The comparisons and commands of a multi-group request that one Raft group executes.
+    """One Raft group's share of a request that spans several groups: the comparisons and commands on its keys.
 
-    Each comes with its position in the whole request. A part with ``held_keys`` or ``held_prefix`` is a read lock: it
-    only prevents those keys from changing.
+    Each comparison and command is paired with its position in the whole request. If ``held_keys`` or ``held_prefix`` is
+    set, the part acts as a read lock, and only prevents those keys from changing.
     """
 
     compares: list[tuple[int, Compare]] = []
@@ -94,7 +97,10 @@ class VoteKind(IntEnum):
 
     READY = 0
     BLOCKED = 1
-    """Another transaction holds the keys, or this transaction was aborted before its ``Prepare`` arrived."""
+    """The group votes to abort, because another transaction has locked the keys.
+
+    This is also the vote if the transaction was aborted before its ``Prepare`` reached the group.
+    """
     ELSEWHERE = 2
     """A key of the transaction is in a slot that has moved, or is moving, to another Raft group."""
     FORGOTTEN = 3
@@ -105,12 +111,13 @@ class Vote(_Stored, frozen=True):
     """A Raft group's vote in a two-phase commit, with all the data needed to decide the transaction's outcome.
 
     - ``failure``: the result for the first comparison that fails in this group.
-    - ``is_final``: the transaction has no else branch, so ``failure`` becomes its result.
-    - ``is_anchor``: this group is the one that stores the transaction's idempotency id.
-    - ``earlier``: the stored result, if the transaction has run before under that id. It is ``MARK_EXPIRED`` if the
-      request is so old that the group may have forgotten the id of the request or of one of its commands.
+    - ``is_final``: true if the transaction has no else branch, so that ``failure`` becomes its result.
+    - ``is_anchor``: true if this group stores the transaction's idempotency id.
+    - ``earlier``: the stored result, if the transaction has already run with that id. If the request is so old that the
+      group may have forgotten its idempotency ids, this is a ``MARK_EXPIRED`` result.
     - ``slots``: for a prefix deletion, the number of slots that this group owns.
-    - ``floor``: with the vote ``FORGOTTEN``, the highest ``TxnId.number`` of this coordinator that the group refuses.
+    - ``floor``: set if the vote is ``FORGOTTEN``. The group refuses all of this coordinator's transactions with a
+      ``TxnId.number`` up to this value.
     """
 
     kind: VoteKind
@@ -135,7 +142,8 @@ class Branch(IntEnum):
 class Verdict(_Stored, frozen=True):
     """The outcome of a transaction over several Raft groups.
 
-    ``answer`` is set if the client's result is already decided, and is not built from the results of the commands.
+    Normally the client's result is built from the results of the commands that run. If ``answer`` is set, it is
+    returned to the client instead.
     """
 
     branch: Branch
@@ -145,10 +153,12 @@ class Verdict(_Stored, frozen=True):
 
 
 class Prepare(_Stored, frozen=True, tag=2):
-    """Phase one of two-phase commit: the group locks the keys of its part of the transaction, and votes.
+    """Phase one of two-phase commit: the Raft group locks the keys of its part of the transaction, and votes.
 
-    If another transaction has locked the keys and ``is_patient`` is set, the group does not vote, and the coordinator
-    retries. ``forget`` lists earlier, finished transactions that the group may forget, which saves a separate
+    ``is_patient`` matters if another transaction has already locked those keys. If it is set, the group does not vote
+    yet, and the coordinator retries.
+
+    ``forget`` lists earlier, finished transactions whose records the group may drop. Sending them here saves a separate
     ``Forget`` log entry.
     """
 
@@ -170,10 +180,10 @@ class Resolve(_Stored, frozen=True, tag=3):
 
 
 class Finish(_Stored, frozen=True, tag=4):
-    """Phase two of two-phase commit: the group runs the branch that the verdict selects, and unlocks the keys.
+    """Phase two of two-phase commit: the Raft group runs the branch that the verdict selects, and unlocks the keys.
 
-    The group that stores the transaction's idempotency id finishes last. It receives the other groups' results in
-    ``others``.
+    One of the groups stores the whole result under the transaction's idempotency id. That group receives its ``Finish``
+    last, with the other groups' results in ``others``.
     """
 
     txn: TxnId
@@ -190,9 +200,11 @@ class Forget(_Stored, frozen=True, tag=5):
 class Record(_Stored, frozen=True):
     """The state that a Raft group keeps for one two-phase commit.
 
-    ``part`` is set while the group holds locks on the transaction's keys. During that time ``results`` matters only for
-    a retried request: it holds the stored results of those commands with a ``MarkedId`` that an earlier attempt already
-    ran. Once the transaction has finished, ``results`` holds the results of this group's commands.
+    ``part`` is set while the group holds locks on the transaction's keys. After the transaction has finished,
+    ``results`` holds the results of this group's commands.
+
+    Before that, ``results`` is used only if the request is a retry. It then holds the stored results of the commands
+    that an earlier attempt has already run. Only commands with a ``MarkedId`` are looked up for this.
     """
 
     txn: TxnId
@@ -213,9 +225,11 @@ class Record(_Stored, frozen=True):
 class CopyProgress(_Stored, frozen=True):
     """How much data the target group of a slot move has received from the source group.
 
-    The target has the rows up to the key ``after``, or all rows if that is None. It has the idempotency ids up to the
-    source's log index ``ids_index``. Keys that changed during the move are numbered, and the target has those up to the
-    number ``change``. ``revision`` is the source's revision when it made the most recent ``Copy``.
+    - ``after``: the last key that was copied, or None once all rows have been copied.
+    - ``ids_index``: the source's log index up to which idempotency ids were copied.
+    - ``change``: the sequence number of the last copied change. The source numbers the writes that occur during the
+      move.
+    - ``revision``: the source's revision when it built the most recent ``Copy``.
     """
 
     after: str | None = ""
@@ -225,7 +239,10 @@ class CopyProgress(_Stored, frozen=True):
 
 
 class Leave(_Stored, frozen=True, tag=6):
-    """Starts a slot move in the source Raft group, which from now on records which keys of these slots change."""
+    """The log command that starts moving slots (hash classes of keys) out of this Raft group.
+
+    From then on, the group records which keys in those slots change, so that they can be copied again.
+    """
 
     epoch: int
     slots: list[int]
@@ -233,9 +250,10 @@ class Leave(_Stored, frozen=True, tag=6):
 
 
 class Arrive(_Stored, frozen=True, tag=7):
-    """Starts a slot move in the target Raft group, which from now on accepts ``Copy`` steps with the slots' data.
+    """The log command that starts moving slots (hash classes of keys) into this Raft group.
 
-    The result is the target's ``CopyProgress``, or None once the target owns the slots.
+    From then on, the group accepts ``Copy`` commands with the slots' data. The result is the group's ``CopyProgress``,
+    or None if it already owns the slots.
     """
 
     epoch: int
@@ -244,11 +262,13 @@ class Arrive(_Stored, frozen=True, tag=7):
 
 
 class Copy(_Stored, frozen=True, tag=8):
-    """A portion of rows and idempotency ids for the target Raft group of a slot move.
+    """The log command that delivers a batch of rows and idempotency ids to the target Raft group of a slot move.
 
-    It is applied only if the target's progress equals ``since``, and it advances the progress to ``until``. In
-    ``rows``, ``expires_ms`` is the remaining time to live, and a row of None means that the key was removed. After the
-    last copy the target owns the slots. The result is the target's ``CopyProgress``, or None once it owns the slots.
+    The target applies it only if its ``CopyProgress`` equals ``since``, and then sets its progress to ``until``. After
+    the last copy, the target owns the slots. The result is the target's progress, or None once it owns the slots.
+
+    In ``rows``, the field ``expires_ms`` holds the remaining time to live instead of a point in time. A row of None
+    means that the key was removed.
     """
 
     epoch: int
@@ -260,11 +280,11 @@ class Copy(_Stored, frozen=True, tag=8):
 
 
 class MarkedCopy(Copy, frozen=True, tag=11):
-    """A ``Copy`` with extra data from the source's idempotency table, which the target needs to recognise retries.
+    """A ``Copy`` with extra data from the source group's idempotency table, so that the target can recognize retries.
 
-    ``runs`` holds the packed results of batches. A *mark* is the timestamp of a client's call. ``floor`` is the
-    greatest mark of any id that the source has forgotten, and ``newest_mark`` is the greatest mark that it has stored.
-    The source has forgotten no id that is younger than ``reach_ms``.
+    ``runs`` holds idempotency ids that are stored in packed form. An id may have a *mark*, the time at which the
+    client's call began. ``floor`` is the greatest mark of any id that the source has forgotten, and ``newest_mark`` is
+    the greatest mark that it has stored. The source still has all ids that are younger than ``reach_ms``.
     """
 
     runs: list[Run]
@@ -274,10 +294,10 @@ class MarkedCopy(Copy, frozen=True, tag=11):
 
 
 class TransientCopy(MarkedCopy, frozen=True, tag=12):
-    """A ``MarkedCopy`` from a source group that has forgotten idempotency ids of forwarded writes.
+    """A ``MarkedCopy`` that also says how far the source group has forgotten its *transient* idempotency ids.
 
-    Those ids are made by nodes, not by clients. ``transient_floor`` is the greatest call timestamp (*mark*) among the
-    forgotten ones.
+    A transient id is one that a node generates when it forwards a write. ``transient_floor`` is the greatest call
+    timestamp (*mark*) of any transient id that the source has forgotten.
     """
 
     transient_floor: int
@@ -312,8 +332,9 @@ class Phase(IntEnum):
 class Ownership(_Stored, frozen=True):
     """Which slots (hash classes of keys) a Raft group owns, and the state of its most recent slot move.
 
-    ``owned`` has one byte for each slot. A write's revision is its log index plus ``revision_offset``. The fields from
-    ``epoch`` to ``is_dropping`` describe the most recent move, and ``partner`` is the other group of that move.
+    ``owned`` has one byte per slot, which is 1 if the group owns that slot. ``revision_offset`` is added to a write's
+    log index to give its revision. The fields from ``epoch`` to ``is_dropping`` describe the most recent move. Among
+    them, ``partner`` is the group that the slots move to or from.
     """
 
     owned: bytes = bytes(SLOTS)
@@ -333,7 +354,10 @@ class Ownership(_Stored, frozen=True):
 
 
 class ShardBlock(msgspec.Struct, frozen=True, array_like=True, tag=8, forbid_unknown_fields=True):
-    """A checkpoint block with a part of a group's ``state.Shard``. The first such block has ``ownership``."""
+    """A checkpoint block with a part of a Raft group's sharding state (``state.Shard``).
+
+    That state may take several blocks. ``ownership`` is set only in the first one.
+    """
 
     ownership: Ownership | None = None
     floors: dict[str, int] = {}
@@ -352,8 +376,9 @@ _decoder: Final[msgspec.msgpack.Decoder[Step]] = msgspec.msgpack.Decoder(Step)
 def command_of(step: Step) -> Command:
     """Encode a step of a two-phase commit or a slot move as an ``Op.SHARD`` command.
 
-    When memory or disk space is low, a ``Prepare`` whose commands add data may be refused. All other steps must be
-    accepted. So their commands get a system key, which exempts them from the memory and disk checks.
+    The command's key only controls whether a node that is low on memory or disk space may refuse the command. A
+    ``Prepare`` that adds data may be refused, and gets an empty key. All other steps must always be accepted, so they
+    get a system key, which exempts them from those checks.
     """
     grows = isinstance(step, Prepare) and any(command.op in GROWING for command in step.part.commands())
     return Command(Op.SHARD, "" if grows else SYSTEM_PREFIX, _encode(step))

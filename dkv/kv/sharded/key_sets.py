@@ -19,9 +19,11 @@ from dkv.slots import slot_of
 class KeySet(msgspec.Struct, frozen=True, gc=False):
     """The keys that a request reads and writes, used to detect conflicts between requests.
 
-    All keys with ``prefix`` are read, or deleted if ``clears`` is set. ``slots`` are slots that the request moves out
-    of the Raft group. ``id`` is a transaction's idempotency id. Requests with the same id conflict, so a retry waits
-    until the result of the first attempt is stored.
+    If ``prefix`` is set, the request reads all keys with that prefix. If ``clears`` is set too, it deletes them.
+    ``slots`` lists the slots (hash classes of keys) that the request moves out of the Raft group.
+
+    ``id`` is a transaction's idempotency id. Two requests with the same id conflict, so that a retry waits until the
+    result of the first attempt is stored.
     """
 
     reads: frozenset[str] = frozenset()
@@ -55,7 +57,10 @@ NO_DELETION = KeySet(prefix=SYSTEM_PREFIX)
 
 
 def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> KeySet:
-    """Return the keys that a request reads and writes. System keys and lock names are omitted, as they have no slot."""
+    """Return the keys that a request reads and writes.
+
+    System keys and lock names are left out, because they are not distributed over the Raft groups by hash slot.
+    """
     reads = {compare.key for compare in compares}
     writes = set()
     for command in commands:
@@ -74,9 +79,9 @@ def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id
 
 
 def anchor_slot(command: Command) -> int:
-    """Return the slot to which the command's idempotency id belongs.
+    """Return the slot (hash class of keys) to which the command's idempotency id is assigned.
 
-    That is the slot of its key, or of a transaction's smallest key. When that slot moves to another group, the id and
-    its stored answer move with it.
+    This is the slot of the command's key. For a transaction, the smallest of its keys is used. When the slot moves to
+    another Raft group, the id and its stored result move with it.
     """
     return slot_of(min(key_set_of((command,)).keys, default="") if command.op is Op.TXN else command.key)

@@ -39,10 +39,10 @@ from dkv.slots import slot_of
 
 COPY_ROWS_MAX: Final = 400
 COPY_BYTES_MAX: Final = 256 * 1024
-"""The approximate size limit of one step of a slot move that copies or deletes rows.
+"""The approximate size limit of the rows that one log entry of a slot move copies or deletes.
 
-The row that crosses this limit is still included. A step also has at most ``COPY_ROWS_MAX`` rows, and is applied in
-about 2 ms.
+Rows are added until the limit is exceeded, so the last row may go beyond it. An entry also has at most
+``COPY_ROWS_MAX`` rows, and takes about 2 ms to apply.
 """
 NAMES_MAX: Final = 4000
 """The maximum number of keys or idempotency ids examined to build one ``Copy`` step of a slot move.
@@ -50,9 +50,9 @@ NAMES_MAX: Final = 4000
 The count includes those of slots that are not moving. Examining this many takes about 2 ms.
 """
 POSTPONE_MS: Final = 1000
-"""How long a Raft group postpones the expiry of a key whose slot it does not own, during a slot move.
+"""By how much a key's expiry is postponed if it falls due in a Raft group that does not own the key's slot.
 
-Only the group that owns a slot may let its keys expire.
+During a slot move, two groups store the same keys. Only the group that owns the slot may let them expire.
 """
 
 
@@ -85,7 +85,11 @@ class Migration:
     # ---- with each entry
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
-        """Remove expired rows of owned slots, and postpone the expiry of the others."""
+        """Process up to ``count_max`` expired keys.
+
+        A key is removed if this Raft group owns its slot (hash class). Otherwise the key is part of a slot move, and
+        its expiry is postponed by ``POSTPONE_MS``.
+        """
         rows = self._rows
         owned = self.ownership.owned
         due = rows.expiries.take(clock_ms, count_max)
@@ -124,9 +128,11 @@ class Migration:
     def can_take(self, step: MoveStep, clock_ms: int) -> bool:
         """Return whether this step of a slot move can be applied now.
 
-        A move cannot begin while rows of a deleted prefix are still being removed, because that deletion would hide the
-        arriving rows. A ``Freeze`` cannot be applied while expired keys are waiting to be removed, because all expiries
-        must be recorded before the source stops serving the slots.
+        A move cannot begin while a prefix deletion is still removing its rows, because that deletion would also hide
+        rows that arrive from the other group.
+
+        A ``Freeze``, which makes the source group stop serving the slots, has to wait until all expired keys have been
+        removed. The source must record those expiries while it still serves the slots.
         """
         if isinstance(step, Leave | Arrive):
             return not self._rows.deletions
@@ -213,10 +219,10 @@ class Migration:
     def next_copy(
         self, since: CopyProgress, revision: int, clock_ms: int, bytes_max: int = COPY_BYTES_MAX
     ) -> tuple[Copy, bool]:
-        """Build the next ``Copy`` step of a slot move, for a target group whose progress is ``since``.
+        """Build the next ``Copy`` of a slot move, for a target group that has received the data up to ``since``.
 
-        Also returns whether this copy brings the target up to date. Rows are added until their size exceeds
-        ``bytes_max``; the row that exceeds it is included.
+        Returns ``(copy, is_caught_up)``. ``is_caught_up`` is true if the target will be up to date after this copy.
+        Rows are added until their total size exceeds ``bytes_max``, so the last row may go beyond that limit.
         """
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
@@ -239,8 +245,9 @@ class Migration:
         return TransientCopy(*fields, ids.transient_floor) if ids.transient_floor else MarkedCopy(*fields), is_caught_up
 
     def leaving_keys(self, after: str) -> tuple[list[str], str | None]:
-        """Return the next batch of keys after ``after`` that are in the moving slots, and the ``after`` for the next
-        call, which is None at the end.
+        """Return one batch of the keys that are moving to another Raft group, starting after the key ``after``.
+
+        Returns ``(keys, next_after)``. Pass ``next_after`` to the next call. It is None if no keys remain.
         """
         keys: list[str] = []
         size_bytes = 0
@@ -265,11 +272,13 @@ class Migration:
         return rows
 
     def _leaving_answers(self, index: int) -> tuple[list[Answer], list[Run], int, bool]:
-        """Collect idempotency ids of the moving slots, from the log entries after ``index``. No entry is split.
+        """Collect the idempotency ids that must move with the slots, from the log entries after ``index``.
 
-        Returns four values: the unpacked answers, the packed runs of answers, the index of the last entry included, and
-        a flag. The flag is true if all ids were collected and the copy still has space for rows. An id from before the
-        cluster was sharded counts as belonging to every slot.
+        Returns ``(answers, runs, last_index, has_space)``. ``answers`` and ``runs`` are the stored results, in unpacked
+        and in packed form. ``last_index`` is the last log entry whose ids are included; an entry's ids are never split.
+        ``has_space`` is true if all ids were collected and the ``Copy`` can still take rows.
+
+        An id that was stored before the cluster was sharded counts as belonging to every slot.
         """
         answers: list[Answer] = []
         runs: list[Run] = []
@@ -287,7 +296,8 @@ class Migration:
 
 
 def with_time_left(row: Row, clock_ms: int) -> Row:
-    """Return the row with ``expires_ms`` converted to the remaining time to live, since each group has its
-    own clock.
+    """Return the row with ``expires_ms`` converted from a point in time to the remaining time to live.
+
+    Rows are sent to another Raft group in this form, because the groups' clocks differ.
     """
     return replace(row, expires_ms=max(1, row.expires_ms - clock_ms)) if row.expires_ms else row

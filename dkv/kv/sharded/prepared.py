@@ -1,8 +1,9 @@
 """A Raft group's role as a participant in two-phase commit: its votes, and the keys that it keeps locked.
 
-Invariant: a group votes only once on a transaction. For each coordinator, the group keeps a *floor*: the highest number
-of any transaction of that coordinator that it has forgotten. It refuses all transactions of that coordinator whose
-number is at or below the floor. So a delayed ``Prepare`` does no harm, and no clock is needed.
+Invariant: a group votes only once on a transaction, even after it has dropped its record of that transaction. Each
+coordinator numbers its transactions, and the group remembers the highest number that it has dropped, called the
+coordinator's *floor*. The group refuses to vote anew on a transaction at or below the floor. So a delayed ``Prepare``
+does no harm, and no clock is needed.
 """
 
 from __future__ import annotations
@@ -16,18 +17,18 @@ from dkv.kv.sharded.entries import Placed, Record, TxnId, Verdict, Vote, VoteKin
 from dkv.kv.sharded.key_sets import KeySet
 
 KEPT_VALUE_BYTES_MAX: Final = 64 * 1024
-"""The maximum size of the read values that a Raft group keeps after it has finished a transaction.
+"""The size limit for keeping the values that a transaction has read, after the transaction has finished.
 
-They are kept in case the coordinator missed the result and asks again. If the values are larger, the repeated result
-has None in their place.
+A Raft group keeps these values in case the coordinator missed the result and asks again. If they exceed this size, they
+are dropped, and the repeated result has None in their place.
 """
 
 
 class Prepared:
     """The two-phase commit transactions that a Raft group has voted on and not yet forgotten.
 
-    ``records`` and ``floors`` are replicated state. ``taken`` maps each transaction that currently locks keys to those
-    keys.
+    ``records`` and ``floors`` are replicated state. ``taken`` maps a transaction's id to the keys that it currently
+    locks.
     """
 
     def __init__(self) -> None:
@@ -40,8 +41,9 @@ class Prepared:
         return any(map(key_set.meets, self.taken.values()))
 
     def vote_on(self, txn: TxnId) -> Vote | None:
-        """Return this group's vote on the transaction, or None if the group has not voted yet and is still
-        allowed to.
+        """Return this Raft group's vote on the transaction, or None if it has not voted yet.
+
+        If the transaction is so old that the group may have dropped its vote, the result is a ``FORGOTTEN`` vote.
         """
         if (record := self.records.get(txn)) is not None:
             return record.vote
@@ -63,10 +65,11 @@ class Prepared:
         self._finished.append(record.txn)
 
     def close(self) -> None:
-        """Unlock the keys of the transactions that finished in the current log entry. Call this at the entry's end.
+        """Unlock the keys of the transactions that finished in the current log entry. Call this at the end of the
+        entry.
 
-        The keys are not unlocked earlier, because another write of such a key in the same entry would get the same
-        revision.
+        If the keys were unlocked earlier, another request in the same entry could write one of them. Its write and the
+        transaction's write would then have the same revision.
         """
         while self._finished:
             del self.taken[self._finished.pop()]

@@ -84,16 +84,18 @@ class Shard:
     def shows(self, keys: Sequence[str]) -> bool:
         """Return whether this Raft group may serve a read of these keys now.
 
-        The group must own the keys. Also, a key cannot be read while a prepared transaction is going to write it,
-        because another group may already show that transaction's writes.
+        The group must own the keys, and no transaction that is prepared in a two-phase commit may be about to write
+        them. Another group may already have committed that transaction, so a reader could otherwise see only a part of
+        it.
         """
         return self.owns(keys) and not (self.prepared.taken and self.prepared.blocks(KeySet(frozenset(keys))))
 
     @property
     def visible(self) -> bytes:
-        """The slots whose rows a scan may show: one byte per slot, which is 1 if this group owns the slot.
+        """Tells a scan which keys it may show while slots (hash classes of keys) are moving between Raft groups.
 
-        The value is empty if no slots are moving. All rows may be shown then.
+        The value has one byte per slot, which is 1 if this group owns the slot. If no slots are moving, the value is
+        empty, and all keys may be shown.
         """
         return self.migration.ownership.owned if self.migration.moving else b""
 
@@ -118,9 +120,10 @@ class Shard:
         return self._expiring(sorted(key_set.keys), after_ms, until_ms)
 
     def has_expired(self, is_meant: Callable[[str], bool], after_ms: int, until_ms: int) -> bool:
-        """Return whether any key selected by ``is_meant`` expired in this time span and has not been removed yet.
+        """Return whether any key for which ``is_meant`` is true has expired but is still stored.
 
-        Such an expiry is not in the change history yet.
+        Only expiry times after ``after_ms`` and up to ``until_ms`` count. The change history does not show such an
+        expiry until the key is removed.
         """
         keys = filter(is_meant, self._rows.expiries.due(until_ms, EXPIRED_KEYS_MAX))
         return bool(self._expiring(keys, after_ms, until_ms))
@@ -193,13 +196,14 @@ class Shard:
         return answer.result if is_same else Result(Code.ID_REUSED, 0, False)
 
     def _answered_before(self, part: Part, clock_ms: int) -> tuple[Placed, Result | None]:
-        """Look up the commands of ``part`` that have a ``MarkedId`` (an idempotency id with a call timestamp).
+        """Check which commands of ``part`` an earlier attempt of the request has already run.
 
-        Normally returns the stored results of the commands that have already run, and None. If a timestamp is so old
-        that its id may have been forgotten, returns an empty list and the ``MARK_EXPIRED`` result instead.
+        Only commands with a ``MarkedId`` (an idempotency id with a call timestamp) are checked. The normal result is
+        ``(stored results, None)``. If a timestamp is so old that its id may have been forgotten, the result is ``([],
+        refusal)``, where ``refusal`` is a ``MARK_EXPIRED`` result.
 
-        Timestamps are checked when the group votes, not when the transaction finishes. By then the idempotency table
-        may have forgotten more ids, and the other groups may already have committed.
+        This check runs when the group votes. Phase two of the commit would be too late: the table may have forgotten
+        more ids by then, but the group could not refuse any more, because other groups may have committed.
         """
         answered: Placed = []
         for place, command in part.then:
@@ -220,8 +224,10 @@ class Shard:
         return replace(command, id=self._answered.note(command.id)) if isinstance(command.id, MarkedId) else command
 
     def _result_of(self, command: Command, earlier: Result | None, machine: Machine) -> Result:
-        """Execute a command in phase two of a commit. If an earlier attempt has run it, return that result
-        (``earlier``).
+        """Return a command's result in phase two of a two-phase commit.
+
+        ``earlier`` is the stored result if an earlier attempt has already run the command. The command is executed only
+        if ``earlier`` is None.
         """
         if earlier is None:
             return machine.execute(self._without_mark(command))

@@ -23,9 +23,10 @@ from dkv.slots import HOME, SLOTS, slot_of
 
 
 def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Collection[int]) -> dict[int, Part]:
-    """Divide a request into a part for each group.
+    """Divide a request among the Raft groups that own its keys, and return each group's ``Part`` by group id.
 
-    ``owner`` maps a slot to its group. ``groups`` are all groups that may have keys.
+    ``owner`` maps a slot (hash class of keys) to its group. ``groups`` lists all groups that may hold keys, and is
+    needed for a prefix deletion.
     """
     first = commands[0]
     if first.op is Op.DELETE_PREFIX:
@@ -55,9 +56,10 @@ def _by_keys(transaction: Transaction, owner: Callable[[int], int]) -> dict[int,
 
 
 def slotted_fingerprint(command: Command) -> bytes:
-    """Return the fingerprint (hash) of a command for a sharded cluster, with its ``anchor_slot`` appended as one byte.
+    """Return the hash that is stored with a command's idempotency id in a sharded cluster.
 
-    When that slot moves to another Raft group, this byte shows that the command's idempotency id has to move too.
+    It is the command's ``fingerprint``, followed by one byte with the slot to which the id is assigned
+    (``anchor_slot``). When a slot moves to another Raft group, this byte identifies the ids that must move with it.
     """
     return fingerprint(command) + bytes((anchor_slot(command),))
 
@@ -89,16 +91,19 @@ def in_order(placed: Placed) -> list[Result]:
 
 
 def without_values(placed: Placed) -> Placed:
-    """Return the results without the values that were read. The counts of deleted keys are kept.
+    """Return a copy of a transaction's results with the read values removed. Counts of deleted keys are kept.
 
-    The results are sent to the group that stores the answer for the transaction's idempotency id. That answer omits
-    read values anyway, and together they might exceed the size limit of a log entry.
+    The copy is sent to the Raft group that stores the result under the transaction's idempotency id. Stored results
+    never include read values, and sending them might exceed the size limit of a log entry.
     """
     return [(place, each if isinstance(each.value, int) else replace(each, value="")) for place, each in placed]
 
 
 def combined_result(verdict: Verdict, placed: Placed, *, clears: bool) -> Result:
-    """Combine several groups' results of a transaction or prefix deletion into the result of an unsharded cluster."""
+    """Combine the results from several Raft groups into one result for a transaction or a prefix deletion.
+
+    The combined result has the same form as in an unsharded cluster.
+    """
     if verdict.answer is not None:
         return verdict.answer
     results = in_order(placed)

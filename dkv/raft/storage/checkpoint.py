@@ -43,8 +43,8 @@ FORMAT = 1
 FORMAT_OF_SEED = 2
 """The file format of a *seed*, which is the first checkpoint of a cluster that was restored from a backup.
 
-Older versions cannot load a seed's blocks. This format hashes with XXH3, because BLAKE2b, the hash of ``FORMAT``, would
-take as long as all the rest of a restore.
+Older versions cannot load a seed's blocks. A seed is hashed with XXH3, whereas an ordinary checkpoint (``FORMAT``) is
+hashed with BLAKE2b. BLAKE2b would double the duration of a restore.
 """
 RECORD_BYTES_MAX = 16 * 1024 * 1024
 """The size limit of a record in a checkpoint file.
@@ -57,7 +57,10 @@ PROLOGUE = struct.Struct("<8sI")
 RECORD = struct.Struct("<II")
 _FOOTER = struct.Struct("<IQQ32s")
 _FOOTER_MARKER = 0xFFFFFFFF
-"""Marks the footer. It is stored where the next block's length would be, and no block is that long."""
+"""The value that marks the start of the footer.
+
+It is stored where the next block's length would be. It cannot be mistaken for a length, because no block is that long.
+"""
 FOOTER_BYTES = _FOOTER.size + 4
 
 _header_decoder = msgspec.msgpack.Decoder(CheckpointHeader)
@@ -177,10 +180,10 @@ def check_prologue(data: bytes) -> int:
 
 
 def decode_header(data: bytes) -> CheckpointHeader:
-    """Decode a header from its record's bytes, without the record head. Raises ``CheckpointCorrupt``.
+    """Decode a checkpoint's header from ``data``, which excludes the length and CRC. Raises ``CheckpointCorrupt``.
 
-    The header's two entries are copied into the log. So an entry that changes the voters must have the only encoding
-    that the module ``configuration`` allows.
+    The header contains two log entries, which are later copied into the log. So if one of them changes the voters, it
+    must be in the canonical encoding that the module ``configuration`` defines.
     """
     try:
         header = _header_decoder.decode(data)
@@ -219,7 +222,7 @@ def is_seed(file: CheckpointFile) -> bool:
 
 
 def blocks_span(file: CheckpointFile) -> tuple[int, int, int]:
-    """Return the offsets at which the blocks' records begin and end, and the number of blocks."""
+    """Return the start offset and the end offset of the file's block records, and the number of blocks."""
     header_bytes, _ = RECORD.unpack(file.read(PROLOGUE.size, RECORD.size))
     footer_at = file.size_bytes - FOOTER_BYTES
     footer = decode_footer(file.read(footer_at, FOOTER_BYTES), file.size_bytes)
@@ -297,8 +300,10 @@ class FileCheckpoints:
         return ReceivedCheckpoint(self._begin_part(), self._admit, self._files, self._hit)
 
     def discard(self, indexes: Collection[int]) -> None:
-        """Delete the checkpoints at ``indexes``, and any damaged checkpoint that is older than a complete one. Files
-        that are open stay readable.
+        """Delete the checkpoints at ``indexes``.
+
+        Every damaged checkpoint that is older than the newest intact checkpoint is deleted too. A deleted file that is
+        still open stays readable.
         """
         named = self._indexes()
         whole = [header.last.index for header in self.headers()]

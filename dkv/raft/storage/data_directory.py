@@ -21,10 +21,10 @@ from dkv.runtime.files import Files
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
-"""The size of the disk's *reserve*: the free space below which clients' writes are refused.
+"""The size of the disk's *reserve*, as a fraction of the disk's size.
 
-The reserve ensures that terms and votes can still be recorded. It is ``RESERVE_SHARE`` of the disk's size, but at most
-``RESERVE_BYTES_MAX``. That maximum is ten times the amount by which the log's files grow in one step.
+Clients' writes are refused when less than the reserve is free, so that Raft's terms and votes can still be recorded.
+The reserve is at most ``RESERVE_BYTES_MAX``, which is ten times the amount by which the log's files grow in one step.
 """
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -150,9 +150,9 @@ def _user(number: int) -> str:
 def check_access(directory: Path) -> None:
     """Raise ``StartupError`` if the data directory exists and this process lacks a permission that it needs there.
 
-    The check opens the files, before the rest of the program is imported and before the node contacts any peer.
-    Otherwise a file that belongs to another user (say, after dkv was run as root) would fail in the middle of the
-    node's work.
+    The check tries to open the files. It runs before the rest of the program is imported, and before the node contacts
+    any peer. Without the check, a file that belongs to another user (say, after dkv was run as root) would cause an
+    error later, while the node is serving.
     """
     probe = directory / "access.probe"
     _try_open(directory, probe, os.O_CREAT | os.O_WRONLY)

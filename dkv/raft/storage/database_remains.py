@@ -34,8 +34,9 @@ _ENTRIES: Final = "SELECT key, term, crc, command FROM entries"
 class DatabaseRemains(NamedTuple):
     """The readable content of a SQLite log: the node's identity, and the intact part of each group's log.
 
-    ``knows_groups``: whether ``logs`` provably includes every group. ``damage``: a phrase for the user about each kind
-    of damage that was found. ``is_foreign``: whether the database belongs to another program.
+    ``knows_groups`` is true if it is certain that no Raft group is missing from ``logs``. ``damage`` has a short
+    description, for the user, of each kind of damage that was found. ``is_foreign`` is true if the database belongs to
+    a program other than dkv.
     """
 
     identity: bytes | None
@@ -46,7 +47,10 @@ class DatabaseRemains(NamedTuple):
 
 
 def read_database(merged: Merged) -> DatabaseRemains:
-    """Read the remains of ``log.db`` and its WAL. Raises ``StartupError``."""
+    """Read the intact parts of an old SQLite log. Raises ``StartupError``.
+
+    ``merged`` is the content of ``log.db`` with its write-ahead log (WAL) applied.
+    """
     with copy_of(merged.database) as copy:
         return _Reader(copy).read(merged.is_end_proven)
 

@@ -1,8 +1,8 @@
 """Applies SQLite's write-ahead log (WAL) to the content of an old ``log.db``. Does no I/O.
 
-SQLite could do that, but only by writing to the files, and it silently drops the commits after a bad frame. This module
-accepts the same frames, and also says whether a commit was dropped. The format is in section 4 of SQLite's "Database
-File Format".
+SQLite itself is not used for this, because it would write to the files, and because it silently drops the commits after
+a damaged WAL frame. This module accepts the same frames as SQLite, but also reports whether a commit was dropped. The
+format is in section 4 of SQLite's "Database File Format".
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ _MAGIC: Final = 0x377F0682
 class Merged(NamedTuple):
     """The content of a SQLite database after the commits in its write-ahead log (WAL) have been applied.
 
-    ``is_end_proven`` is False if a commit that had completed cannot be read. Damage to the last commit looks like a
-    torn write, and goes undetected.
+    ``is_end_proven`` is False if the WAL shows that a completed commit has become unreadable. Damage to the very last
+    commit is not detected, because it looks like a write that a crash interrupted.
     """
 
     database: bytes

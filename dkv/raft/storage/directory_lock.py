@@ -1,12 +1,12 @@
 """Locks a process's data directory, and ensures that the process writes to no other directory.
 
 While a node runs, the directory's path can start to point to another directory, because a volume is mounted late, a
-folder is moved or a link is changed. So the lock keeps the directory open, and ``GuardedFiles`` reaches the files
-through that descriptor.
+folder is moved or a link is changed. So the lock keeps the directory open, and ``GuardedFiles`` accesses the files
+through that file descriptor.
 
-Invariant: once the path leads elsewhere, or another process holds the file ``lock``, no file is created, renamed or
-deleted, and after at most ``NAME_CHECK_INTERVAL_S`` no commit of the log succeeds. ``ForeignFiles`` is raised instead,
-which stops the node.
+Invariant: the process stops writing once the path points to another directory, or once another process has locked the
+file ``lock``. From then on no file is created, renamed or deleted. After at most ``NAME_CHECK_INTERVAL_S``, commits to
+the log fail too. These operations raise ``ForeignFiles``, which stops the node.
 """
 
 from __future__ import annotations
@@ -91,10 +91,10 @@ class DirectoryLock:
         return GuardedFiles(files, self, linux.path_of_descriptor(self._directory_fd) or self.directory)
 
     def check(self) -> None:
-        """Raise ``ForeignFiles`` unless this process still owns the directory at its path. Thread-safe.
+        """Raise ``ForeignFiles`` if the path points to another directory, or another process has the lock. Thread-safe.
 
-        If the file ``lock`` was merely deleted, it is created and locked again. Any other ``OSError`` is ignored: it
-        proves nothing, and the write that follows will report it.
+        If the file ``lock`` was merely deleted, it is created and locked again. Any other ``OSError`` is ignored,
+        because it does not show that the lock was lost. The caller's next write will report such an error.
         """
         directory = self._path
         try:
@@ -158,11 +158,11 @@ def _lock_directory(fd: int) -> None:
 
 
 class GuardedFiles:
-    """A wrapper of ``Files`` that checks the lock before each change, and stays in the directory that was locked.
+    """A wrapper of ``Files`` that checks the data directory's lock before each change, and writes only there.
 
-    ``base`` is a path to that directory through its descriptor, so a mount between the check and the change does no
-    harm. On a system without ``/proc``, ``base`` is the directory's ordinary path, and the check is the only
-    protection.
+    Files are accessed under ``base``, a path in ``/proc`` that names the locked directory by its file descriptor. So a
+    change reaches the right directory even if a volume is mounted over it just after the check. On a system without
+    ``/proc``, ``base`` is the directory's ordinary path, and the check is the only protection.
     """
 
     def __init__(self, files: Files, lock: DirectoryLock, base: Path) -> None:

@@ -1,8 +1,8 @@
-"""Streams an *excerpt*, a replica's state as it is stored: the newest checkpoint and the applied entries after it.
+"""Streams an *excerpt*: a replica's newest checkpoint and the applied log entries after it, exactly as stored.
 
-The bytes are records in the format of a checkpoint: first the checkpoint's blocks, then the command of each entry.
-Nothing is decoded to make them. The file stays readable when a newer checkpoint replaces it, and entries never change,
-so keeping an excerpt open never holds up the replica.
+The stream consists of records in the format of a checkpoint file: first the checkpoint's blocks, then the command of
+each entry. No block or command is decoded. An open excerpt never blocks the replica, because the checkpoint file stays
+readable when a newer checkpoint replaces it, and because entries never change.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ CHUNK_ENTRIES_MAX: Final = 2000
 
 
 class Excerpt:
-    """A checkpoint and the entries after it, to be read once.
+    """A stream of a checkpoint's blocks and of the log entries after the checkpoint. It can be read only once.
 
-    Call ``read`` and ``check`` alternately while ``has_blocks``, then iterate over ``log``. Always call ``close``.
+    While ``has_blocks`` is true, call ``read`` and pass its result to ``check``. Then iterate over ``log``. Always call
+    ``close``.
     """
 
     def __init__(self, file: CheckpointFile | None, entries: list[Entry]) -> None:

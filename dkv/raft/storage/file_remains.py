@@ -19,10 +19,10 @@ from dkv.raft.storage.segments import Segment
 
 
 class _Log:
-    """One group's log while it is rebuilt from the readable segments and journal records.
+    """One Raft group's log while it is rebuilt from the readable segment files and journal records.
 
-    ``is_behind`` becomes true when a segment or record is missing. It stays true until the next segment or record that
-    has this group's state.
+    ``is_behind`` means that the group may have had changes that are lost. It is set when a segment or record is
+    missing, and cleared by the next segment or record that contains this group's metadata.
     """
 
     def __init__(self, state: GroupState) -> None:
@@ -31,8 +31,10 @@ class _Log:
         self.entries: dict[int, Entry] = {}
 
     def become(self, state: GroupState, kept_index: int) -> None:
-        """Advance to a later ``state``. Drop the entries after ``kept_index``, and the uncommitted entries that may
-        have been replaced in between.
+        """Replace the log's metadata with the later ``state``, and drop the entries that may no longer be valid.
+
+        All entries after ``kept_index`` are dropped. So are the uncommitted entries that a leader may have replaced
+        between the old and the new ``state``.
         """
         before = self.state
         committed = commit_index_of(self.state)
@@ -88,10 +90,13 @@ class _Replay:
 def replay(
     found: Mapping[int, Segment], records: Sequence[Record], *, is_end_proven: bool
 ) -> tuple[dict[GroupId, LogRemains], bool]:
-    """Return the readable part of each group's log, and whether the result provably includes every group.
+    """Rebuild each Raft group's log from the readable segment files and journal ``records``.
 
-    ``found`` maps numbers to segments, which may be only partly readable. The segments and ``records`` must belong to
-    one log and one node identity. ``is_end_proven`` says that nothing was written after the last segment or record.
+    Returns the readable part of each group's log, and a flag that is true if no group can be missing.
+
+    ``found`` maps segment numbers to segments, which may be only partly readable. The segments and ``records`` must
+    belong to one log and one node identity. Pass ``is_end_proven`` as true if nothing was written after the last
+    segment or record.
     """
     steps: dict[tuple[int, int], Segment | Record] = {(each.generation, each.serial): each for each in records}
     steps |= {(number, 0): segment for number, segment in found.items()}  # Record 0 of a generation is empty.

@@ -1,15 +1,17 @@
 """The journal: a file of fixed size that gets one record for each disk commit of the log.
 
-``log_files`` writes the journal. When it is full, its content moves into a segment file, and the next *generation* of
-records overwrites the old ones.
-
-The format lets a starting node tell damage from a crash. Each record is written twice in one flush, at the same offset
-in both halves of the file, and starts on a block boundary. So a commit never touches a block of the previous commit,
-and damage to one half leaves every record readable. A record without any intact copy is damage if a later record
-follows. At the end of the log it may be a torn write, which was never acknowledged, or an acknowledged write that is
-lost: ``doubt_about_end`` decides.
+``log_files`` writes the journal. When the journal is full, its content moves into a segment file, and the next
+*generation* of records overwrites the old ones.
 
 record = checksum:u64 generation:u64 serial:u32 offset:u32 length:u32 payload, padded to a block
+
+The format lets a starting node distinguish disk damage from a write that a crash interrupted. Each record is written
+twice in one flush, at the same offset in both halves of the file, and starts on a block boundary. So a commit never
+touches a block of the previous commit, and damage to one half leaves every record readable.
+
+If a record has no intact copy but a later record exists, the file is damaged. If the last record has no intact copy, it
+may be a torn write that was never acknowledged, or an acknowledged write that is lost. ``doubt_about_end`` decides
+between these two cases.
 
 Invariant: the last flushed record has both copies before anything else is written, and the next record never overwrites
 it, even if that record begins a new generation. So a crash leaves both copies of the last flushed record.
@@ -37,9 +39,10 @@ _HEAD_BYTES: Final = _CHECKSUM.size + _PLACE.size
 
 
 class Record(NamedTuple):
-    """A record read from the journal. ``copies`` is the number of its intact copies, 1 or 2.
+    """A record read from the journal file. ``copies`` is the number of its intact copies, 1 or 2.
 
-    Serial numbers begin at 0 in each generation, with a record that has no payload.
+    A new ``generation`` begins each time that the journal is reused. ``serial`` counts the records within a generation,
+    from 0. Record 0 has no payload.
     """
 
     generation: int
@@ -57,8 +60,10 @@ class Record(NamedTuple):
 
 
 def encode(salt: int, generation: int, serial: int, offset: int, payload: bytes) -> bytes:
-    """Encode one copy of a record. ``salt``, the log's random number, seeds the checksum, so that neither a block of
-    another journal nor a user's value can pass for a record.
+    """Encode one copy of a journal record.
+
+    ``salt`` is the random id of this node's log, and seeds the checksum. So a block of another journal, or a value that
+    a user has stored, cannot be mistaken for a record.
     """
     body = _PLACE.pack(generation, serial, offset, len(payload)) + payload
     return (_CHECKSUM.pack(xxh3_64_intdigest(body, salt)) + body).ljust(_padded(len(payload)), b"\0")
@@ -90,10 +95,11 @@ def _record_at(data: bytes, at: int, salt: int) -> Record | None:
 
 
 def is_foreign(data: bytes, salt: int) -> bool:
-    """Whether ``data`` is the journal of another log, or the beginning of such a journal.
+    """Whether ``data`` is the journal file of another log, or the beginning of such a file.
 
-    A record's head stores the record's own offset. So the journal belongs to another log if several blocks hold their
-    own offset, but no checksum matches ``salt``. Zeros and random bytes fail the test of the offsets.
+    ``salt`` is this log's random id, which seeds the checksums. ``data`` belongs to another log if it looks like a
+    journal but no checksum matches ``salt``. It looks like a journal if several blocks contain their own offset, as the
+    head of every record does. Zeros and random bytes do not look like that.
     """
     heads = 0
     for at in range(0, len(data) - _HEAD_BYTES, BLOCK_BYTES):
@@ -119,10 +125,11 @@ def doubt_about_end(
     ``scan`` for it. ``generation`` is the newest segment's number, and ``journaled`` is the generation and serial
     number of the last record written before that segment.
 
-    A flushed record overwrites its place in both halves of the file. So if an older record, or a filler record from
-    ``create``, is still intact where the next record would be, there was no next record. Without this proof, the end
-    counts as intact only if a crash or a single bad block explains the file's content. Damage that destroys both copies
-    of the last records and nothing else looks like a crash, and goes undetected.
+    The check looks at the place where the next record would be. Writing a record overwrites that place in both halves
+    of the file. So if an older record, or a filler record from ``create``, is still intact there, no record is missing.
+    Otherwise the end is accepted only if a crash or a single bad block explains the file's content.
+
+    Damage that destroys both copies of the last records and nothing else looks like a crash, and goes undetected.
     """
     current = [record for record in records if record.generation == generation]
     before = next((record for record in records if (record.generation, record.serial) == journaled), None)
@@ -151,8 +158,8 @@ def doubt_about_end(
 def ends_torn(data: bytes, last: Record) -> bool:
     """Whether the journal ``data`` ends with an incomplete write. ``last`` is its newest readable record.
 
-    The write is incomplete if ``last`` has only one copy, or if the head of a further record follows it. A write that
-    stopped within that head is not recognised.
+    That is the case if ``last`` has only one intact copy, or if ``last`` is followed by the header of a record that is
+    not readable. A write that was interrupted in the middle of a record's header is not detected.
     """
     half_bytes = len(data) // 2
     places = () if last.end == half_bytes else (last.end, half_bytes + last.end)
@@ -172,9 +179,9 @@ def _padded(payload_bytes: int) -> int:
 def create(files: Files, path: Path, salt: int, generation: int, size_bytes: int) -> Record:
     """Atomically create a journal at ``path`` with only the first record of ``generation``. Return that record.
 
-    Every other block gets a *filler*, a record of generation 0. An intact filler shows that nothing has been written to
-    its block since. The file is written in full, because a flush that neither grows a file nor allocates blocks takes
-    half the time of one that does.
+    Every other block gets a *filler*, which is a record of generation 0. If a filler is later found intact, its block
+    has never been written to. All blocks are written now, so that later flushes do not have to grow the file or
+    allocate blocks. That halves the time of a flush.
     """
     assert size_bytes % (2 * BLOCK_BYTES) == 0, f"a journal of {size_bytes} bytes has no two halves of whole blocks"
     assert size_bytes >= 4 * BLOCK_BYTES, f"a journal of {size_bytes} bytes has no room beside its last record"
@@ -226,7 +233,10 @@ class Journal:
         self._write(self.generation, self.serial + 1, self._end, payload)
 
     def begin(self, generation: int) -> None:
-        """Begin a new generation. Call only once a segment on disk holds the content of all records so far."""
+        """Begin a new generation of records, which overwrite the journal's old records.
+
+        Call this only once the content of all old records is stored in a segment file on disk.
+        """
         assert generation > self.generation, f"generation {generation} of the journal after {self.generation}"
         self._write(generation, 0, _first_offset(self._last_at, self._end), b"")
 

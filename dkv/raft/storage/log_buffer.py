@@ -16,16 +16,17 @@ import msgspec
 from dkv.raft.contracts import GENESIS, Change, Entry, GroupId, GroupState, LoggedState, NodeId
 
 COMMIT_INDEX_TURNS_MAX: Final = 64
-"""After this many turns with nothing else to write, a new commit index is written on its own.
+"""A changed commit index is written to disk after this many turns, even if there is nothing else to write.
 
-A turn is a pass of the node's Raft work, and this many are some seconds of heartbeats. The stored commit index only
-speeds up the next startup, so it is not usually worth an fsync.
+A turn is one iteration of the node's Raft loop. With only heartbeats to handle, this many turns take a few seconds. The
+commit index is not written at once because it is not worth an fsync: it only speeds up the next startup.
 """
 
 
 class ChangeKind(StrEnum):
-    """A kind of change that a commit makes to a group's log. The points at which tests inject crashes before and after
-    a commit are named after these kinds.
+    """A kind of change that a disk commit makes to a group's log, such as an append or a vote.
+
+    Tests can inject a crash before or after a commit. These crash points are named after the kinds of change.
     """
 
     APPEND = "append"
@@ -37,7 +38,7 @@ class ChangeKind(StrEnum):
 
 
 def genesis_state(base_voters: Sequence[NodeId]) -> GroupState:
-    """Return the metadata of a new log, which holds only ``GENESIS``."""
+    """Return the metadata of a new log, which holds only the two initial entries (``GENESIS``)."""
     first, last = GENESIS
     return GroupState(0, None, last.index, tuple(base_voters), first.index, last.index)
 
@@ -121,11 +122,11 @@ class LogBuffer:
     def set_commit_index(self, index: int) -> None:
         """Record a lower bound of the commit index.
 
-        An index below the stored one is ignored. A restarted replica reports such indexes while its commit index rises
-        again.
+        An index below the stored one is ignored. Such indexes are normal after a restart, while the replica's commit
+        index is rising to its old value.
 
-        This is the only method that may be called while a thread commits the buffer. That commit stores either the old
-        bound or the new one.
+        This is the only method that may be called while another thread writes the buffer to disk. That write stores
+        either the old index or the new one.
         """
         assert index <= self.state.last_index, (
             f"group {self.group}: commit index {index} beyond the log's end {self.state.last_index}"
@@ -141,7 +142,7 @@ class LogBuffer:
         return self._dirty or self._commit_index_turns + 1 >= COMMIT_INDEX_TURNS_MAX
 
     def end_turn(self) -> bool:
-        """Count a turn, and return whether this turn has to write the buffer."""
+        """Record the end of a turn (one iteration of the Raft loop). Return whether the buffer must be written now."""
         is_due = self.is_due
         if self.state is not self._stored:
             self._commit_index_turns += 1

@@ -43,9 +43,10 @@ log = logging.getLogger(__name__)
 
 
 def prepare(directory: Path, files: Files) -> bool:
-    """Convert an old log, and finish or undo an interrupted creation. Return whether the directory has a log now.
+    """Convert an older version's SQLite log, and finish or undo a log creation that a crash interrupted.
 
-    Raises ``Damaged``, another ``StartupError``, ``DiskFull`` or ``FatalError``.
+    Returns whether the directory contains a log afterwards. Raises ``Damaged``, another ``StartupError``, ``DiskFull``
+    or ``FatalError``.
     """
     with disk_errors(directory):  # The last process may have been killed before a name was durable.
         files.fsync_directory(directory)
@@ -81,9 +82,9 @@ def prepare(directory: Path, files: Files) -> bool:
 def create(
     directory: Path, files: Files, identity: bytes, logs: Sequence[Change], file_format: int, journal_bytes: int
 ) -> None:
-    """Create the log, with one ``Change`` for each group, where ``prepare`` has found none.
+    """Create the log's files in a directory in which ``prepare`` has found no log.
 
-    Raises ``DiskFull`` or ``FatalError``.
+    ``logs`` has the initial content, as one ``Change`` for each Raft group. Raises ``DiskFull`` or ``FatalError``.
     """
     _create(directory, files, identity, logs, max(file_format, FIRST_FORMAT), journal_bytes, None)
 
@@ -139,10 +140,10 @@ def _old_log(directory: Path, merged: Merged) -> tuple[bytes | None, list[Change
 
 
 def _check_leftovers(directory: Path, files: Files, identity: bytes | None) -> None:
-    """Raise an error unless the segments left over from an interrupted log creation can safely be deleted.
+    """Raise an error unless the segment files left over from an interrupted log creation can safely be deleted.
 
-    That is safe if they are a copy of the old SQLite log of the node ``identity``, or if they belong to a new log that
-    was never used.
+    They can be deleted in two cases. Either they are an unfinished conversion of the old SQLite log of the node
+    ``identity``, or they belong to a new log that was never used.
     """
     manifests = manifests_in(directory, files)
     if identity is not None:

@@ -1,9 +1,11 @@
 """Defines the format of the SQLite database ``log.db``, and wraps SQLite. It never touches a data directory.
 
-``log.db`` is the *marker*: a tiny database that holds the node's identity, in a format that versions before 0.6 refuse.
-In a directory of an older version, ``log.db`` may be the Raft log itself, with a write-ahead log (WAL) beside it. Such
-a log has the tables ``node``, ``groups`` and ``entries``, and each row has a CRC, because SQLite's pages have none.
-``database_remains`` reads such a log.
+There are two kinds of ``log.db``. In the current version it is a *marker*: a tiny database that holds only the node's
+identity, in a format that versions before 0.6 refuse.
+
+In an older version's directory, ``log.db`` may be the Raft log itself, with a write-ahead log (WAL) beside it. It then
+has the tables ``node``, ``groups`` and ``entries``. Each row has a CRC, because SQLite's pages have no checksums.
+``database_remains`` reads this kind.
 """
 
 from __future__ import annotations
@@ -37,13 +39,16 @@ INDEX_BITS: Final = 40
 NODE_TABLE: Final = "CREATE TABLE node (name TEXT PRIMARY KEY, value BLOB NOT NULL, crc INTEGER NOT NULL)"
 
 MARKER_BYTES_MAX: Final = 16 * 1024
-"""The size limit of the marker. It has three pages of 512 bytes, or more if the node's identity is very long."""
+"""The size limit of the marker, the tiny ``log.db`` that holds only the node's identity.
+
+A marker has three pages of 512 bytes, or more if the identity is very long.
+"""
 
 IN_MEMORY_BYTES_MAX = 1 << 30 if hasattr(sqlite3.Connection, "deserialize") else -1
-"""The maximum size of a database that is opened in memory, which needs no temporary directory.
+"""The maximum size of a database that is opened in memory. A larger one is opened as a temporary file.
 
-A larger database is opened as a temporary file, because SQLite cannot allocate 2 GiB at once. The value is -1, so that
-every database uses a temporary file, if SQLite was built without ``deserialize``, as is usual before 3.36.
+Memory is preferred because it needs no temporary directory, but SQLite cannot allocate 2 GiB at once. If SQLite was
+built without ``deserialize``, as is usual before 3.36, the value is -1 and every database uses a temporary file.
 """
 
 _PAGE_BYTES_AT = 16
@@ -53,7 +58,10 @@ _APPLICATION_AT = 68
 """The offsets of fields in SQLite's file header."""
 
 _NOT_CONTENT: Final = (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN)
-"""The SQLite errors that a problem with the temporary directory causes. Any other error means damaged content."""
+"""The SQLite error codes that indicate a problem with the temporary directory that holds a database's copy.
+
+Any other error means that the database's content is damaged.
+"""
 
 
 class BadContent(Exception):
@@ -79,7 +87,7 @@ class Copy:
         connection.text_factory = bytes  # Damaged text need not be UTF-8.
 
     def rows(self, query: str, *bindings: int | bytes) -> Iterator[Any]:
-        """Yield the rows of a query, up to the first damage. Raises ``BadContent`` there, or ``StartupError``."""
+        """Yield the rows of a query. Raises ``BadContent`` on reaching damaged data, or ``StartupError``."""
         try:
             yield from self._connection.execute(query, bindings)
         except (sqlite3.DatabaseError, UnicodeDecodeError) as error:  # The second is an error's own text.
@@ -96,7 +104,10 @@ class Copy:
 
 @contextmanager
 def copy_of(database: bytes) -> Iterator[Copy]:
-    """Open the content of a database file, or with ``b""`` a new database. Raises ``StartupError``."""
+    """Open a private copy of the SQLite database whose file content is ``database``. Raises ``StartupError``.
+
+    Pass ``b""`` to get a new, empty database.
+    """
     if len(database) > _JOURNAL_MODE_AT + 2:  # SQLite must not look for a WAL.
         database = b"".join((database[:_JOURNAL_MODE_AT], b"\1\1", memoryview(database)[_JOURNAL_MODE_AT + 2 :]))
     if len(database) <= IN_MEMORY_BYTES_MAX:
@@ -147,11 +158,11 @@ def is_marker(head: bytes) -> bool:
 
 
 def is_log(head: bytes) -> bool:
-    """Whether a file that begins with ``head`` is a Raft log in SQLite, and not a marker with only the identity.
+    """Whether a ``log.db`` that begins with ``head`` is an older version's Raft log.
 
-    The two kinds of file have different page sizes. The sizes differ in two bits, so one flipped bit cannot turn a
-    marker into a log. Other header fields cannot be used, because a log may so far have written them only to its
-    write-ahead log.
+    The other possibility is a marker, which holds only the node's identity. The two are distinguished by their SQLite
+    page sizes. These differ in two bits, so one flipped bit cannot turn a marker into a log. Other header fields are
+    not reliable, because their current values may be only in the database's write-ahead log.
     """
     return head.startswith(b"SQLite format 3\0") and int.from_bytes(head[_PAGE_BYTES_AT:][:2]) == PAGE_BYTES
 

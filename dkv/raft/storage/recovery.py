@@ -44,7 +44,7 @@ class RecoveryPoint:
 
     @property
     def applied_index(self) -> int:
-        """The index of the last entry that the starting state holds."""
+        """The index of the last entry that is already applied in the state from which the replica starts."""
         return self.checkpoint.last.index if self.checkpoint else GENESIS[-1].index
 
 
@@ -66,11 +66,12 @@ def recovery_point(logged: LoggedState, checkpoints: Sequence[CheckpointHeader])
 
 
 def without_lost(logged: LoggedState, checkpoints: Sequence[CheckpointHeader]) -> LoggedState | None:
-    """Return the log trimmed to a checkpoint that covers all its lost entries, or None if no checkpoint does.
+    """Trim the log to a checkpoint that covers all its unreadable entries. Return None if there is no such checkpoint.
 
-    The checkpoint must be shown to match this log. Otherwise it might be a snapshot that was never installed, which the
-    log's entries do not continue. It matches if the log is committed that far, or has an entry of the checkpoint's term
-    at the checkpoint's index or right after it (Raft §5.3, Log Matching).
+    The checkpoint must provably match this log, because it could be a snapshot that was received but never installed.
+    The log's entries would not follow from such a snapshot. A checkpoint matches if the log is committed up to the
+    checkpoint's index. It also matches if the log has an entry of the checkpoint's term at that index or right after it
+    (Raft §5.3, Log Matching).
     """
     entries = logged.entries
     lost_index = max(entry.index for entry in entries if entry.term == LOST_TERM)
@@ -95,7 +96,10 @@ def emptied(logged: LoggedState) -> LoggedState:
 
 
 def read_through(checkpoints: CheckpointStore, index: int) -> Iterator[int]:
-    """Verify a checkpoint block by block, yielding each size. Raises ``CheckpointCorrupt`` or ``DiskFull``."""
+    """Verify the checkpoint at ``index`` one block at a time, and yield each block's size in bytes.
+
+    Raises ``CheckpointCorrupt`` or ``DiskFull``.
+    """
     with closing(checkpoints.open(index)) as file:
         yield from map(len, file.blocks())
 

@@ -1,10 +1,10 @@
 """Chooses the checkpoint and entries from which to rebuild a group's state, given logs that may have holes.
 
-``dkv restore`` and ``dkv recover`` use this for every group. A starting node never does: it starts from a complete log
-or not at all (``recovery``). This module does no I/O.
+``dkv restore`` and ``dkv recover`` use this module for every Raft group. A normal startup does not use it, but requires
+a complete log (see ``recovery``). This module does no I/O.
 
-Invariant: the result is a state that a replica had or could have had. No entry is skipped, and none is applied on top
-of a history that it did not follow. Entries that the logs show to have existed beyond the result are reported as
+Invariant: the result is a state that a replica had or could have had. No entry is skipped, and each entry is applied
+only after the entries that originally preceded it. If the logs show that further entries existed, those are reported as
 missing.
 """
 
@@ -20,11 +20,11 @@ from dkv.raft.contracts import GENESIS, CheckpointHeader, Entry, GroupState, Nod
 
 @dataclass(frozen=True, slots=True)
 class LogRemains:
-    """The readable part of one group's log at one node.
+    """The readable part of one Raft group's log at one node.
 
-    ``state`` is the log's last readable metadata. Each of ``entries`` was in the log when that metadata was written, or
-    had been committed and trimmed before. Unless ``is_end_proven`` is set, the log may have had later changes that are
-    lost.
+    ``state`` is the log's last readable metadata. ``entries`` are consistent with it: each entry was either in the log
+    when that metadata was written, or had been committed and trimmed earlier. ``is_end_proven`` is true if the log
+    certainly had no later changes. Otherwise later changes may be lost.
     """
 
     state: GroupState
@@ -38,8 +38,9 @@ class LogRemains:
 
 
 class Copy(NamedTuple):
-    """One node's files for a group. ``checkpoints`` lists only those of the node's own cluster that are not known to be
-    damaged.
+    """One node's copy of a Raft group's files: the readable part of the log, and the checkpoints.
+
+    ``checkpoints`` leaves out the checkpoints that belong to another cluster or are known to be damaged.
     """
 
     log: LogRemains
@@ -48,17 +49,25 @@ class Copy(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The state to build: ``checkpoint``, or the empty state, with ``entries`` applied."""
+    """The recipe for rebuilding a group's state: load ``checkpoint``, and then apply ``entries``.
+
+    Without a checkpoint, the entries are applied to the empty state.
+    """
 
     checkpoint: CheckpointHeader | None
     checkpoint_from: int
-    """The position, in the list of copies, of the copy that has the checkpoint."""
+    """Which node's files hold the checkpoint, as an index into the ``copies`` that were passed to ``choose``."""
     entries: list[Entry]
     last: Entry
     last_from: int
-    """The position of the copy that has ``last``, the last entry that the state includes."""
+    """Which node's files hold ``last``, the state's last entry, as an index into the ``copies`` passed to
+    ``choose``.
+    """
     commit_index: int
-    """A lower bound of the commit index. The entries after it, up to ``last``, may have been acknowledged too."""
+    """A lower bound of the commit index.
+
+    The later entries, up to ``last``, are not known to be committed, but may have been acknowledged to clients.
+    """
     voters: tuple[NodeId, ...]
     missing: range
     """The indexes of entries that some node's log is known to have had, but that the rebuilt state lacks."""
@@ -76,15 +85,18 @@ def unknown_log(entries: Mapping[int, Entry]) -> LogRemains:
 
 
 def ranked(copies: Sequence[Copy]) -> list[int]:
-    """Return the positions of the copies, the most up-to-date log first, compared as in an election."""
+    """Return the indexes into ``copies``, sorted with the most up-to-date log first.
+
+    Logs are compared as in a Raft election: by the last entry's term, and then by its index.
+    """
     return sorted(range(len(copies)), key=lambda position: _newest_possible(copies[position]), reverse=True)
 
 
 def choose(copies: Sequence[Copy]) -> Choice:
     """Return the newest state that can be assembled from several nodes' copies of one group's files.
 
-    Normally only the newest copy is used. All copies are combined if the newest lacks entries, or if another copy may
-    be newer than the newest copy's readable part.
+    Normally only the newest copy is used. All copies are combined in two cases: if the newest copy lacks entries, or if
+    another copy may have later entries than those that are still readable in the newest copy.
     """
     newest, *others = order = ranked(copies)
     alone = _assemble(copies, [newest])
@@ -96,17 +108,17 @@ def choose(copies: Sequence[Copy]) -> Choice:
 def is_outvoted(voters: Collection[NodeId], proven: Collection[NodeId]) -> bool:
     """Whether the nodes in ``proven``, whose logs are known to be complete, are a majority of ``voters``.
 
-    Any two majorities share a voter, so these logs then hold every acknowledged entry, whatever the other logs have
-    lost at their ends.
+    If so, their logs hold every acknowledged entry, because any two majorities share a voter. It then does not matter
+    which entries the other nodes have lost.
     """
     return 2 * len(set(voters).intersection(proven)) > len(voters)
 
 
 def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
-    """Assemble a state from the copies at the positions ``sources``.
+    """Choose the checkpoint and entries for a group's state, using only ``copies[i]`` for each ``i`` in ``sources``.
 
-    Start with their newest checkpoint. Add the committed entries that any of the copies has. Then add the newest
-    sequence of further entries, all taken from a single copy.
+    Start with the newest checkpoint of these copies. Add the committed entries, each from any copy that has it. Then
+    add the newest sequence of further entries, all taken from a single copy.
     """
     headers = [(header, source) for source in sources for header in copies[source].checkpoints]
     checkpoint, checkpoint_from = max(headers, key=lambda each: each[0].last.index, default=(None, sources[0]))

@@ -15,8 +15,10 @@ from dkv.runtime.clock import Clock
 
 CHECK_S = 0.25
 CHECK_BYTES: Final = 512 * 1024
-"""The free space is measured again after ``CHECK_S``, or after ``CHECK_BYTES`` have been appended. Measuring costs a
-system call, but time alone is not enough: a fast writer fills a small disk's reserve within a quarter of a second.
+"""The disk's free space is measured again after this many bytes have been appended, or after ``CHECK_S``.
+
+It is not measured for every append, because that costs a system call. A time limit alone is not enough, because a fast
+writer can fill the reserved space of a small disk within a quarter of a second.
 """
 
 
@@ -32,10 +34,11 @@ class Room(IntEnum):
 
 
 SHARES: Final = ((Room.ALL, 1.0), (Room.DELETES, 0.25))
-"""The share of the disk's reserve that has to be free for each level.
+"""For each ``Room`` level, the free space that it requires, as a fraction of the disk's reserve.
 
-While the log is in its space-saving mode (``Disk.be_sparing``), a delete costs its key and some 100 bytes. So the space
-between the two levels holds thousands of deletes, even where the reserve is as small as 600 KB (a disk of 12 MB).
+Below the full reserve only deletes are accepted, down to a quarter of the reserve. In that range the log saves space
+(``Disk.be_sparing``), and a delete takes the size of its key plus about 100 bytes. So thousands of deletes fit, even if
+the reserve is only 600 KB (on a disk of 12 MB).
 """
 
 COPIES = 3
@@ -45,7 +48,7 @@ The factor allows for a copy in the write-ahead log, a copy in the log, and the 
 """
 
 HYSTERESIS: Final = 1.25
-"""Hysteresis: returning to a level takes this many times the free space at which the level was left."""
+"""Once a kind of write is refused, it is accepted again only at this multiple of the usual free space threshold."""
 
 REFUSALS: Final = {
     Room.NONE: "disk is full: writes are refused until there is room",
@@ -61,8 +64,8 @@ A message puts "This node's" or a name such as "n1's" before the text.
 def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: Room) -> Room:
     """Return which writes ``free_bytes`` of free disk space allow. ``before`` is the previous result.
 
-    ``checkpoint_bytes`` is the size of a checkpoint that found the disk full, or else 0. The log cannot be trimmed
-    until that checkpoint fits, so writes that set keys are refused until then.
+    If writing a checkpoint has failed because the disk was full, ``checkpoint_bytes`` is its size, and otherwise 0.
+    Writes that set keys are refused until that checkpoint fits, because the log cannot be trimmed without it.
     """
     for room, share in SHARES:
         needed_bytes = max(reserve_bytes * share, checkpoint_bytes if room is Room.ALL else 0)
@@ -72,7 +75,7 @@ def room_on(free_bytes: int, reserve_bytes: int, checkpoint_bytes: int, before: 
 
 
 def no_space(room: Room) -> NoSpace:
-    """Return the error for a write that is refused at this level."""
+    """Return the error for a write that is refused because the disk only has space for the writes in ``room``."""
     return NoSpace(f"This node's {REFUSALS[room]}. Nothing was changed.")
 
 
@@ -106,7 +109,10 @@ class Space:
         self._unchecked_bytes = 0
 
     def room(self, size_bytes: int = 0) -> Room:
-        """Return the level for an append of ``size_bytes``, measuring the free space again if that is due."""
+        """Return which kinds of write the disk has space for, allowing for an append of ``size_bytes``.
+
+        The free space is measured again if the last measurement is out of date.
+        """
         now = self._clock.now()
         self._unchecked_bytes += size_bytes
         is_old = now - self._checked_at > CHECK_S or self._unchecked_bytes > CHECK_BYTES
@@ -127,11 +133,15 @@ class Space:
         return room_on(free_bytes - COPIES * size_bytes, reserve_bytes, self.checkpoint_bytes, self._room)
 
     def fits(self, file_bytes: int) -> bool:
-        """Whether enough disk space would remain to accept all writes after a file of this size was written."""
+        """Whether a new file of ``file_bytes`` would leave enough free disk space to keep accepting every kind of
+        write.
+        """
         return room_on(self._disk.free_bytes() - file_bytes, self._disk.reserve_bytes, 0, self._room) is Room.ALL
 
     def check(self, size_bytes: int = 0, needs: Room = Room.ALL) -> None:
-        """Raise ``NoSpace`` if the level for an append of ``size_bytes`` is below ``needs``."""
+        """Raise ``NoSpace`` unless the disk has space for an append of ``size_bytes`` of the kind of write
+        ``needs``.
+        """
         room = self.room(size_bytes)
         if room < needs:
             raise no_space(room)

@@ -1,11 +1,10 @@
-"""The node's log on disk: its identity, and the entries, terms and votes of all its groups.
+"""The node's log on disk: its identity, and the entries, terms and votes of all its Raft groups.
 
-The replicas write into buffers (``log_buffer``), and each turn (a pass of the node's Raft work) makes all buffers
-durable with one ``commit``. Invariant: nothing that is buffered is acknowledged to a peer or a client before ``commit``
-has returned.
+The replicas write into buffers (``log_buffer``). In each iteration of the Raft loop, one ``commit`` makes all buffers
+durable. Invariant: nothing that is buffered is acknowledged to a peer or a client before ``commit`` has returned.
 
-The files are those of ``log_files``. They are created when the node gets its identity, and an older version's log in
-SQLite is converted when it is opened (``log_creation``).
+The module ``log_files`` manages the files. They are created when the node's identity is first written. An older
+version's log in SQLite is converted when it is opened (see ``log_creation``).
 """
 
 from __future__ import annotations
@@ -95,8 +94,10 @@ class Storage:
         """Lock the directory and open its log.
 
         ``faults`` injects disk faults and crashes into a node under test. ``lock`` is the directory's lock, if the
-        caller already holds it. ``cluster_of`` extracts the cluster's id from an encoded identity. Without it the
-        checkpoints cannot be read here, so they cannot make up for lost entries. ``options`` has the files' sizes.
+        caller already holds it. ``options`` has the files' sizes.
+
+        ``cluster_of`` extracts the cluster's id from an encoded node identity. The id is needed to read the
+        checkpoints. So without ``cluster_of``, unreadable log entries count as damage even if a checkpoint covers them.
         """
         self._directory = directory
         self._faults = faults
@@ -165,7 +166,9 @@ class Storage:
             self._store.raise_format(to)
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
-        """Atomically replace the identity and the log. The new log begins at the checkpoint of ``header``."""
+        """Atomically replace the node's identity and its log. The new log starts at the checkpoint with this
+        ``header``.
+        """
         group = header.group
         previous = header.previous
         last = header.last
@@ -184,7 +187,7 @@ class Storage:
 
     @property
     def groups(self) -> tuple[GroupId, ...]:
-        """The groups for which this node has ever begun a log."""
+        """The Raft groups for which this node has ever created a log."""
         return tuple(self._logs)
 
     def found_group(self, group: GroupId, base_voters: Sequence[NodeId]) -> None:
@@ -270,8 +273,9 @@ class Storage:
             return self._store.written()
 
     def scrub(self, file: Written) -> None:
-        """Verify a file by reading it from the disk again, while commits go on. If it is damaged, have the next commit
-        rewrite it. Raises ``ForeignFiles``.
+        """Check one of the log's files for damage by reading it from the disk. Commits can continue meanwhile.
+
+        If the file is damaged, the next commit rewrites it. Raises ``ForeignFiles`` if the file belongs to another log.
         """
         drop_cache(self._directory / file.name)
         store = self._store
@@ -323,9 +327,10 @@ class Storage:
             log.info("the journal ends with a torn record, as after a power loss; no acknowledged write is lost")
 
     def _repair(self, identity: bytes, group: GroupId, logged: LoggedState) -> LoggedState | None:
-        """Return the log without its lost entries, or None if they are needed; a ``log_files.Repair``.
+        """Return a group's log without its unreadable entries, or None if the node cannot do without them.
 
-        Only checkpoint headers are read here. The startup verifies the whole checkpoint later, before anything is
+        This is the ``log_files.Repair`` callback. Entries can be dropped if a checkpoint covers them. Only the
+        checkpoints' headers are read here. The whole checkpoint is verified later during startup, before anything is
         written.
         """
         kept = None

@@ -1,8 +1,10 @@
 """Compares this build of dkv with other builds in one run, for ``bench --build`` and ``--tolerance``. No I/O.
 
-Each round gives one ratio. A result counts as slower if the mean ratio is beyond the tolerance, and its whole
-confidence interval is beyond half of the tolerance. Requiring the whole interval to be beyond the full tolerance would
-miss a loss of twice the tolerance on a noisy machine. Requiring it only to exclude 1 would fail equal builds too often.
+Each round of the benchmark gives one ratio between the builds. A result counts as slower if two conditions hold: the
+mean loss exceeds the tolerance, and the whole confidence interval of the loss exceeds half of the tolerance.
+
+Half is a compromise. If the whole interval had to exceed the full tolerance, a noisy machine would hide even a loss of
+twice the tolerance. If it only had to exceed zero, equal builds would fail too often.
 """
 
 from __future__ import annotations
@@ -22,9 +24,9 @@ from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import table
 
 EQUAL_BUILDS_SHARE = 0.02
-"""A difference between builds is significant only if its whole confidence interval is beyond this fraction.
+"""A difference between two builds is significant only if its whole confidence interval exceeds this fraction.
 
-Copies of one build have differed by 3 %, with intervals that just excluded 1.
+Excluding zero is not enough. Two copies of the same build have differed by 3 %, with intervals that just excluded zero.
 """
 
 

@@ -1,7 +1,7 @@
-"""Finds reasons to distrust a benchmark run's results, and words each as a caveat for ``summary``. Pure.
+"""Finds reasons to distrust a benchmark run's results, and writes a warning for each, for ``summary``. No I/O.
 
 A cell is one workload configuration, a peer is a system that dkv is compared with, and the generator is the process
-that sends the load. Here a ``Block`` holds all samples of one system in one cell.
+that sends the load. In this module, a ``Block`` holds all samples of one system in one cell.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ GENERATOR_BUSY_CORES = 0.8
 """If the load generator uses more than this fraction of its one core, it may be what limits the throughput."""
 
 GENERATOR_FACTOR = 3.0
-"""A warning is given if another system's operations cost the load generator over this many times the CPU of dkv's."""
+"""The summary warns if the load generator needs over this many times more CPU per operation for a system than
+for dkv.
+"""
 
 SPREAD_WIDE = 0.30
 """A throughput gets a warning if its range over the rounds exceeds this fraction of its median.
@@ -32,10 +34,10 @@ The machine's speed has then varied by more than most systems differ from each o
 """
 
 LOAD_PER_PROCESSOR = 3.0
-"""The load average per CPU above which other programs are assumed to run. A benchmark itself causes about 2."""
+"""Above this load average per CPU, other programs are assumed to be running. The benchmark alone causes about 2."""
 
 HUNG_SHARE = 0.5
-"""A request counts as hung if it takes more than this share of its sample's duration."""
+"""A request counts as hung if it takes more than this fraction of the measured period of load."""
 
 HUNG_MEDIANS = 5
 """To count as hung, a request must also take this many times the median latency.
@@ -44,7 +46,7 @@ Without this condition, normal requests would count, since with 1,000 in flight 
 """
 
 SHOWN_MAX = 6
-"""The maximum number of pairs of workload and system that one warning names. The summary's tables show all."""
+"""A warning names at most this many affected (workload, system) pairs. The summary's tables show all of them."""
 
 Block = tuple[Cell, str, Sequence[Sample]]
 
@@ -257,9 +259,10 @@ def _closed(blocks: Sequence[Block]) -> str:
 
 
 def _unconfirmed(blocks: Sequence[Block]) -> str:
-    """Name the systems that have no server-side request counter to confirm the generator's count.
+    """Return a warning that names the systems whose request counts could not be checked against a server metric.
 
-    Samples without ``connections`` are skipped: they are from versions of the testbed that read no counters.
+    Samples without ``connections`` are ignored. They come from old versions of the testbed, which never made this
+    check.
     """
     systems = {system for _, system, samples in blocks for one in samples if one.connections and one.served is None}
     if not systems:
@@ -284,7 +287,10 @@ def _named(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> s
 
 
 def _words(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> Iterator[str]:
-    """Yield one phrase per cell, such as ``set at the leader, 64 in flight: dkv 2 rounds, etcd 3 rounds``."""
+    """Yield one phrase per workload, such as ``set at the leader, 64 in flight: dkv 2 rounds, etcd 3 rounds``.
+
+    ``say`` formats one system's samples, here as "2 rounds".
+    """
     cells: dict[Cell, list[str]] = {}
     for cell, system, samples in blocks:
         cells.setdefault(cell, []).append(f"{wording.style(system).label} {say(samples)}")

@@ -86,7 +86,7 @@ def ahead(intervals: Sequence[Interval], label: str) -> str:
 BUSY = 64
 """The number of requests in flight for plots that show a single level of concurrency.
 
-Subtitles use the nearest number that was measured.
+If this level was not measured, a chart's subtitle uses the nearest level that was.
 """
 
 FOREST_ROWS_MAX = 60
@@ -158,9 +158,10 @@ def _lines(of: Mapping[int, Mapping[str, Sequence[T]]], quantity: Callable[[T], 
 
 
 def _tails(cells: Cells) -> Iterator[Curves]:
-    """Yield charts of latency by percentile: for sets and gets under the default load, and for one open loop.
+    """Yield charts of latency by percentile: for sets and gets under the default load, and for one fixed-rate workload.
 
-    The open loop is the one that was offered to the most systems, at the highest rate if there are several.
+    Of the fixed-rate (open-loop) workloads, the one that was measured on the most systems is chosen. The highest rate
+    breaks a tie.
     """
     usual = [cell for cell in cells if cell.operation in ("set", "get") and cell.loop is Loop.CLOSED]
     usual = [cell for cell in usual if cell == msgspec.structs.replace(_usual(cell), connections=BUSY)]
@@ -198,7 +199,7 @@ def _tail(system: str, samples: Sequence[Sample]) -> Line:
 
 
 def _offered(cells: Cells) -> Iterator[Curves]:
-    """Yield a chart of p99 against offered rate, for each open loop that was measured at two or more rates."""
+    """Yield a chart of p99 latency against request rate, for each fixed-rate workload measured at two or more rates."""
     groups: dict[Cell, dict[int, Systems]] = {}
     for cell, systems in cells.items():
         if cell.loop is Loop.OPEN:
@@ -301,7 +302,10 @@ WORDS = {"s": "seconds", "/s": "operations/s", "B": "bytes"}
 
 
 def _strips(recording: Recording) -> Iterator[Strip]:
-    """Yield box plots of the figures that several systems have, or that have enough values for a distribution."""
+    """Yield box plots of single-number measurements, such as failover times.
+
+    A measurement gets a plot if several systems have it, or if it has enough values to show a distribution.
+    """
     for key, systems in statistics.by_figure(recording.figures).items():
         if key.name in GROWN or systems.keys() & wording.SHARDING:
             continue  # They have charts of their own.
@@ -325,7 +329,9 @@ def _strips(recording: Recording) -> Iterator[Strip]:
 
 
 def _usual(cell: Cell) -> Cell:
-    """Return the cell with the default value size, cluster size and key count, as a closed loop."""
+    """Return a copy of the workload ``cell`` with the default value size, cluster size and key count, and no fixed
+    rate.
+    """
     return Cell(operation=cell.operation, target=cell.target, connections=cell.connections, level=cell.level)
 
 
@@ -334,7 +340,7 @@ def _row_label(cell: Cell) -> str:
 
 
 def _rest(cell: Cell, axis: str) -> str:
-    """Describe the cell's properties other than ``axis``, which are constant in a chart along that axis."""
+    """Describe the properties of the workload ``cell`` that stay constant in a chart, that is, all except ``axis``."""
     labels = [("connections", wording.pressure(cell)), ("value_bytes", wording.size(cell.value_bytes))]
     labels += [("nodes", f"{cell.nodes} nodes"), ("keys", f"{wording.short(cell.keys)} keys")]
     return ", ".join(words for name, words in labels if name != axis)

@@ -1,8 +1,8 @@
 """A program that sends sets through one ``AsyncClient`` from many tasks, as an application does.
 
-``clients`` runs it by its path with the interpreter of the build under test, so that it uses that build's library. It
-therefore imports nothing from the testbed. Its arguments are NODES TASKS KEYS SECONDS, and it prints a JSON object with
-fields of ``LoadResult``.
+The module ``clients`` runs this file as a script, with the Python interpreter of the dkv build under test. That way it
+uses that build's client library, and for the same reason it imports nothing from the testbed. Its arguments are NODES
+TASKS KEYS SECONDS, and it prints a JSON object with fields of ``LoadResult``.
 """
 
 from __future__ import annotations

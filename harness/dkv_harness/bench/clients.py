@@ -1,8 +1,8 @@
-"""The groups of ``bench --figures`` that measure the throughput of dkv's clients, for this and other builds.
+"""The measurements of ``bench --figures`` that cover the throughput of dkv's clients, for this and other builds.
 
 ``pipelining`` compares one connection with many. ``clients`` measures 1 and 8 plain HTTP clients, and one
-``AsyncClient`` with many tasks. ``import`` times ``dkv import``. Each ``--build`` is used through its own client
-library and its own command.
+``AsyncClient`` with many tasks. ``import`` times ``dkv import``. A build given with ``--build`` is measured with its
+own client library and its own ``dkv`` command.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ NODES = 3
 VALUE_BYTES = 16
 TASKS = 256
 IMPORTED_KEYS = 150_000
-"""The number of new keys in each round of ``import``. The command's start-up is then at most a tenth of its time."""
+"""The number of new keys that ``dkv import`` loads in each round of the benchmark.
+
+With this many, the command's start-up takes at most a tenth of the measured time.
+"""
 IMPORT_S = 120.0
 CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 
@@ -45,7 +48,7 @@ The nodes are paused before and after the call.
 """
 
 COMMANDS_METRIC = "dkv_server_proposals_applied_total"
-"""The server metric that confirms a client's count."""
+"""The server metric against which the number of writes that a client reports is checked."""
 KEYS_METRIC = "dkv_kv_keys"
 """The server metric that confirms the number of imported keys.
 
@@ -65,7 +68,9 @@ def _plain(operation: str, in_flight: int, connections: int) -> Rate:
 
 
 async def pipelining(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure sets and gets, pipelined on one connection and spread over many, on this build. Raises HarnessError."""
+    """Measure this build's sets and gets, both pipelined on one connection and spread over many. Raises
+    HarnessError.
+    """
     ways = {"pipelined": 1, "connected": BUSY}
     rates = {f"{what}-{way}": _plain(what, BUSY, count) for what in ("set", "get") for way, count in ways.items()}
     await _measure(runner, [OURS], range(rounds + 1), "pipelining", rates)
@@ -78,7 +83,7 @@ async def clients(runner: Runner, systems: Sequence[str], rounds: int) -> None:
 
 
 async def imports(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure the figure ``import``, which takes long enough to need no warm-up round. Raises HarnessError."""
+    """Measure the keys per second of ``dkv import``. It runs long enough to need no warm-up. Raises HarnessError."""
     await _measure(runner, systems, range(1, rounds + 1), "import", {"import": _import})
 
 
@@ -136,9 +141,11 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
 async def _checked(
     nodes: DkvNodes, client: str, metric: str = COMMANDS_METRIC
 ) -> AsyncIterator[tuple[Leader, Callable[[int], None]]]:
-    """Resume the nodes for the ``with`` block, and verify the client's count of writes afterwards.
+    """Resume the paused nodes for the ``with`` block, and afterwards verify the number of writes that the client
+    reports.
 
-    Yields the leader, and a function to call with that count. Raises HarnessError if the leader's ``metric`` grew less.
+    Yields the leader, and a function to which the block passes that number. Raises HarnessError if the leader's
+    ``metric`` has grown by less than that number.
     """
     leader = await nodes.resume_all()
     claimed = list[int]()

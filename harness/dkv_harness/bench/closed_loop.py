@@ -79,7 +79,7 @@ async def load(
 
 
 class Turns(msgspec.Struct, frozen=True):
-    """A job that is run several times by one process, each time at other ``addresses``."""
+    """A load generator job that one process runs several times, once for each list of nodes in ``addresses``."""
 
     job: Job
     addresses: list[list[str]]
@@ -212,7 +212,9 @@ class _Connection(asyncio.Protocol):
         self.send(len(answered) if now_ns < loop.deadline_ns else 0, now_ns)
 
     def send(self, count: int, now_ns: int) -> None:
-        """Send up to ``count`` further requests, and any protocol bytes that the wire has pending."""
+        """Send up to ``count`` further requests, along with any pending protocol bytes, such as the answer to
+        a ping.
+        """
         if self._transport is None:
             return
         requests = list(itertools.islice(self._requests, count))

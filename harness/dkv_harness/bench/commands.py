@@ -81,10 +81,11 @@ def compile_bytecode() -> str:
 
 @dataclass(frozen=True, slots=True)
 class FigureGroup:
-    """One choice of ``--figures``: figures that are measured together.
+    """One choice of ``--figures``: a set of single-number measurements, such as failover times, that are taken
+    together.
 
     ``repetitions`` is the default number of rounds, ``minutes`` is about how long those take, and ``what`` describes
-    the group.
+    the set.
     """
 
     measure: Callable[[Runner, Sequence[str], int], Awaitable[None]]
@@ -130,7 +131,7 @@ def chosen_figures(words: str) -> tuple[str, ...]:
 async def measure_figures(
     runner: Runner, systems: Sequence[str], groups: Mapping[str, FigureGroup], repetitions: int | None
 ) -> None:
-    """Measure one group after the other. A group that fails does not end the run."""
+    """Take each set of measurements that ``--figures`` selects, in order. If one set fails, the run continues."""
     left_s = 60.0 * sum(group.minutes for group in groups.values())
     for name, group in groups.items():
         runner.progress.begin(f"figures: {group.what}", left_s)
@@ -147,7 +148,7 @@ class Plan:
 
     systems: Sequence[str]
     missing: Sequence[str]
-    """A message for each system to compare with that is not installed."""
+    """A message for each system that dkv should be compared with but that is not installed."""
     cells: Sequence[Cell]
     groups: Mapping[str, FigureGroup]
     make: Callable[[str, Path, int], Contender]
@@ -349,7 +350,7 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
 
 
 def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]) -> Iterator[str]:
-    """Yield a message if ``--into`` skips blocks of load that an earlier part of the run has measured."""
+    """Yield a message if some samples are skipped because the run that ``--into`` continues already has them."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
         yield f"skipping {before - now} of {before} samples: the run already has their rounds"
@@ -402,7 +403,10 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
 
 
 def _conclude(out: Path, tolerance: float | None, as_json: bool) -> BenchExit:
-    """Write the summary, and print the ratios to other builds and where the run is. Return the tolerance's verdict."""
+    """Write the run's summary, and print the ratios to other builds and the run's directory.
+
+    Returns the exit code. With a ``tolerance``, the code says whether this build is slower than that allows.
+    """
     from dkv_harness.bench import summary
 
     rows = []

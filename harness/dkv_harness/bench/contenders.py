@@ -1,11 +1,11 @@
-"""``Contender`` is a cluster of one system in a benchmark, with methods to put it under load and to time it.
+"""Defines ``Contender``, a cluster of one system in a benchmark, with methods to put it under load and to time it.
 
-``Runner`` starts all contenders of a comparison together and pauses all but one with SIGSTOP, because idle clusters
-would take CPU time from the one being measured. (Three idle nodes use 0.06 cores for dkv, 0.04 for etcd, 0.02 for
-PySyncObj and 0.01 for ZooKeeper, and more after a load.) A resumed cluster may hold an election, so ``resume_all``
-waits until it is settled: all nodes follow one leader, which has acknowledged a write.
+``Runner`` starts all clusters of a comparison together, and pauses all but one with SIGSTOP. Idle clusters would take
+CPU time from the one being measured. (Three idle nodes use 0.06 cores for dkv, 0.04 for etcd, 0.02 for PySyncObj and
+0.01 for ZooKeeper, and more after a load.) A resumed cluster may hold an election, so ``resume_all`` waits until all
+nodes follow one leader, and that leader has acknowledged a write.
 
-Invariant: no node is polled while it is under load.
+Invariant: no node's status is polled while it is under load.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""
 CHECK_S = 5.0
-"""How often ``first_acknowledged`` checks for dead nodes.
+"""How often ``first_acknowledged`` checks for dead nodes while it waits for a write to succeed.
 
-A normal failover takes less time, so that no check disturbs its measurement.
+A normal failover is over before the first check, so the checks do not disturb its measurement.
 """
 SETTLE_S = 30.0
-"""The timeout for a leader that all nodes follow, after nodes were resumed or restarted."""
+"""How long to wait for all nodes to follow one leader, after nodes were resumed or restarted."""
 STEADY_S = 0.3
 """A cluster counts as stable once its leader has not changed for this long, a few heartbeats in every system."""
 POLL_S = 0.02
@@ -86,7 +86,7 @@ class Contender(ABC):
     batch_max: ClassVar[int]
     """The most sets in one request when keys are preloaded."""
     connection_counts: ClassVar[Sequence[int]] = (ONE_EACH,)
-    """The numbers of connections per node that are tried during the warm-up. The fastest is then measured."""
+    """The candidate numbers of connections per node. The warm-up tries them, and the fastest is used for measuring."""
     first_write_s: float
     """The time from the start of the nodes to the first acknowledged write. ``start`` sets it."""
 

@@ -1,8 +1,9 @@
-"""The groups of ``bench --figures`` that measure resource use: ``costs`` per set, and ``keys`` per stored key.
+"""Measures resource use for ``bench --figures``: ``costs`` is the use per set, and ``keys`` the use per stored key.
 
-``costs`` sends only sets of 16 bytes to the leader, on 64 connections. It divides the growth of the kernel's counters
-by the number of acknowledged sets. Disk use is ``write_bytes`` of /proc/PID/io, which counts pages as they are dirtied.
-Network use ("wire") is the TCP payload between the nodes in both directions, without headers, as ``ss`` reports it.
+``costs`` sends sets of 16 bytes to the leader, on 64 connections, and no other requests. It divides the growth of the
+kernel's counters by the number of acknowledged sets. Disk use is ``write_bytes`` of /proc/PID/io, which counts pages as
+they are dirtied. Network use ("wire") is the TCP payload between the nodes in both directions, without headers, as
+``ss`` reports it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ Socket = tuple[str, str]
 """A TCP socket's local address and peer address."""
 SENT = re.compile(r"\bbytes_sent:(\d+)")
 COLUMNS = 4
-"""The columns in a socket's first line from ``ss`` with a state filter: Recv-Q, Send-Q, local address, peer address."""
+"""The number of columns in the first line that ``ss`` prints for a socket, when it filters by state.
+
+They are Recv-Q, Send-Q, local address and peer address.
+"""
 
 
 def sockets(ports: Collection[int], entry: Sequence[str] = ()) -> dict[Socket, int]:
@@ -126,10 +130,11 @@ START_S_MAX = 120.0
 
 
 async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure the figures ``memory-per-key``, ``disk-per-key`` and ``restart``. Raises HarnessError.
+    """Measure ``memory-per-key``, ``disk-per-key`` and ``restart`` on clusters with many keys. Raises HarnessError.
 
-    Memory and disk are the growth of an idle cluster after the keys were stored, per key and per node. A restart lasts
-    from the launch of a killed follower until it follows a leader and serves the last key from its own state.
+    The first two are the growth of an idle cluster's memory and disk use from storing the keys, per key and per node.
+    ``restart`` is the time from relaunching a killed follower until it follows a leader and can serve the last key from
+    its own state.
     """
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):

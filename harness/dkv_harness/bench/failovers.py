@@ -1,7 +1,7 @@
-"""The groups of ``bench --figures`` that measure cluster start-up, elections and membership changes.
+"""The measurements of ``bench --figures`` that cover cluster start-up, elections and membership changes.
 
-``first-write`` times a cluster's start, and ``failover`` the recovery from a leader's death. ``calm`` counts needless
-elections, and ``install`` measures a node's joining. The systems alternate after every start or kill.
+``first-write`` times a cluster's start, and ``failover`` times the recovery from a leader's death. ``calm`` counts
+needless elections, and ``install`` measures how a node joins. The systems take turns after every start or kill.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ SIZES = (3, 5)
 
 
 async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> None:
-    """Measure ``first-write``: from the supervisor's start to the first acknowledged write. Raises HarnessError.
+    """Measure ``first-write``, the time from launching a cluster to its first acknowledged write. Raises HarnessError.
 
-    The supervisor starts all nodes at once, except that the dkv node that founds the cluster is started first, as in
-    ``dkv-harness up``.
+    The time begins when the testbed's supervisor process starts. It starts all nodes at once, except for dkv, whose
+    founding node is started first, as in ``dkv-harness up``.
     """
     for nodes in SIZES:
         for start in range(1, starts + 1):
@@ -43,17 +43,17 @@ async def first_writes(runner: Runner, systems: Sequence[str], starts: int) -> N
 
 NODES = 3
 ATTEMPT_EVERY_S = 0.01
-"""How often a write is tried at each node during a failover, which is also the measurement's error.
+"""How often a write is tried at each node during a failover. The measured time is accurate to this interval.
 
 More frequent attempts would slow down the election.
 """
 
 
 async def failovers(runner: Runner, systems: Sequence[str], kills: int) -> None:
-    """Measure ``failover``, the event ``kill leader`` on an idle cluster. Raises HarnessError.
+    """Measure ``failover``, the time that an idle cluster needs to recover from a killed leader. Raises HarnessError.
 
-    It lasts from just before the SIGKILL to the first acknowledgement of a write that began after the leader was gone.
-    The dead node then returns, and the cluster settles before the next kill.
+    The time runs from just before the SIGKILL to the first acknowledgement of a write that began after the leader was
+    gone. The killed node is then restarted, and the cluster becomes stable before the next kill.
     """
     async with runner.all_up(systems, NODES, "failover") as contenders:
         for kill in range(1, kills + 1):
@@ -81,7 +81,9 @@ CALM_BLOCK_S = 20.0
 
 
 async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure ``false-elections``: by how much dkv's term rises under full load. Raises HarnessError."""
+    """Measure ``false-elections``, the increase of dkv's Raft term under full load without faults. Raises
+    HarnessError.
+    """
     if OURS not in systems:
         return
     for number in range(1, rounds + 1):
@@ -114,9 +116,9 @@ INSTALL_CELL = Cell(
 USUAL_S = 6.0
 """The duration of the baseline load before the join."""
 INSTALL_BLOCK_S = 1.0
-"""The duration of each period of load while a node joins.
+"""The duration of each period of load while a node joins. Such periods repeat until the join is complete.
 
-It is short, because the last period counts in full even though the join ends within it.
+The period is short because the whole last period is measured, including its part after the join.
 """
 JOIN_S_MAX = 300.0
 
@@ -166,7 +168,9 @@ def _join(cluster: Cluster) -> tuple[str, float]:
 async def _latencies_until_joined(
     contender: Contender, leader: Leader, rng: random.Random, joining: asyncio.Task[tuple[str, float]]
 ) -> Counter[int]:
-    """Run blocks of load until the node has joined, at least one. Return the counts of the latencies in µs."""
+    """Run short periods of load until the node has joined, at least once. Return the number of requests by latency in
+    µs.
+    """
     latencies: Counter[int] = Counter()
     while True:
         latencies.update((await load(contender, leader, INSTALL_CELL, rng, INSTALL_BLOCK_S)).counted.latencies)

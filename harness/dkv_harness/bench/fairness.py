@@ -1,7 +1,7 @@
-"""Rules that make different systems' results comparable, for ``run`` and ``sharding``. Pure.
+"""Rules that make different systems' benchmark results comparable, for ``run`` and ``sharding``. No I/O.
 
-Each system tries several numbers of connections in short trials, and is measured with its fastest. A block (one period
-of load) counts only if the servers' request counter agrees with the load generator's.
+Each system is tried briefly with several numbers of connections, and is then measured with the number that was fastest.
+A period of load counts only if the servers' request counter agrees with the load generator's count.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 HOPELESS = 0.4
-"""A system's trials of connection counts end when one achieves less than this fraction of the best throughput.
+"""The search for a system's best number of connections stops when a trial falls below this fraction of the best.
 
-Noise in a trial cannot explain such a large drop.
+Noise cannot explain such a large drop in throughput.
 """
 STRAY_REPLIES_MAX = 16
 """How many more replies the servers may count than the load generator.
@@ -29,10 +29,11 @@ def candidates(in_flight: int, counts: Iterable[int], nodes: int) -> tuple[int, 
 
 
 def is_past_best(rates_per_s: Mapping[int, float]) -> bool:
-    """Return whether the trials can end, because the smallest connection count so far was far slower than the best.
+    """Whether to stop trying ever fewer connections, because the last trial was far slower than the best one.
 
-    ``rates_per_s`` maps numbers of connections to throughputs. Trying even fewer connections is costly: a server that
-    handles a connection's requests one by one would need seconds to answer those in flight at the trial's end.
+    ``rates_per_s`` maps the numbers of connections tried so far to their throughputs. A further trial could be
+    expensive. If a server handles each connection's requests one by one, it needs seconds to answer those that are in
+    flight when the trial ends.
     """
     return rates_per_s[min(rates_per_s)] < HOPELESS * max(rates_per_s.values())
 

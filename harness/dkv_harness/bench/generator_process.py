@@ -23,7 +23,7 @@ from dkv_harness.cluster.processes.process import die_with_parent, without_setti
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0
-"""The time that a load generator gets in addition to the load's duration.
+"""The time that a load generator's process may run beyond the duration of its load.
 
 It needs that time to start, connect, await the last replies and write its result.
 """
@@ -54,7 +54,10 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def run(generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> LoadResult:
-    """Run ``generate``, which calls ``report``, in a process of its own. Raises HarnessError."""
+    """Run the load generator ``generate`` in a new process, and return its result. Raises HarnessError.
+
+    ``generate`` must send the result by calling ``report``.
+    """
     return await run_for(LoadResult, generate, job, duration_s)
 
 
@@ -83,7 +86,8 @@ def report(load: Coroutine[Any, Any, object], parent: Parent) -> None:
 async def output_of(name: str, command: Sequence[str], duration_s: float) -> bytes:
     """Run a program that sends load for ``duration_s``, and return its output. Raises HarnessError if it fails.
 
-    This is for a program of another build of dkv, which knows nothing of ``ChildProcess``.
+    Use this instead of ``run`` for a program from another build of dkv, which cannot use the testbed's
+    ``ChildProcess``.
     """
     process = await asyncio.create_subprocess_exec(
         *command,

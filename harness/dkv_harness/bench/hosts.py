@@ -19,7 +19,10 @@ RELAY_COST = "One thread delays all packets between nodes. It takes CPU time, wh
 
 @dataclass(frozen=True, slots=True)
 class Hosts:
-    """The environment of a benchmark's nodes: their network (None for loopback), and a prefix for their commands."""
+    """The environment of a benchmark's nodes: their network, and a command prefix with which each node is started.
+
+    The network is None if the nodes use the loopback interface.
+    """
 
     kernel: KernelNetwork | None = None
     entry: tuple[str, ...] = ()

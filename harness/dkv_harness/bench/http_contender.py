@@ -20,13 +20,15 @@ from dkv_harness.generators.link import connect
 from dkv_harness.results.measurements import Cell, Loop
 
 TRIED_AMONG = 100
-"""How many of a load's first requests are searched for distinct kinds of request.
+"""Before a load starts, each kind of request among its first this many requests is sent once as a trial.
 
-Before the load, one request of each kind is sent as a trial. Later requests are not searched, since they may depend on
-many earlier ones.
+Later requests are not tried, since they may succeed only after many earlier ones.
 """
 VERB = re.compile(rb'\{"cmd":"\w+"')
-"""Matches the start of a body, which distinguishes dkv's sets from its gets. Other systems' requests differ by path."""
+"""Matches the command at the start of a dkv request's body, such as ``{"cmd":"set"``.
+
+It distinguishes dkv's kinds of request. Other systems' kinds of request are distinguished by their paths.
+"""
 
 
 class HttpContender(Contender):
@@ -75,7 +77,7 @@ class HttpContender(Contender):
                 )
 
     async def fill(self, keys: int, values: Values) -> None:
-        """Preload the keys, in batches if the system has them."""
+        """Preload the keys, in batches if the system supports batch writes."""
         leader = await self.wait_settled()
         most = max(1, min(self.batch_max, BATCH_BYTES_MAX // (values.size_bytes + 1)))
         names = [key(number) for number in range(keys)]
@@ -103,7 +105,7 @@ def ask(address: str, request: Request, timeout_s: float = STATUS_S) -> Reply | 
 
 
 CONNECTIONS = 8
-"""The number of connections that preload keys: enough to fill the servers' batches, too few to overload them."""
+"""The number of connections that preload keys. It is enough to fill the servers' batches without overloading them."""
 BATCH_BYTES_MAX = 256 << 10
 """The maximum size of the values in one preloading request.
 

@@ -21,14 +21,14 @@ from dkv_harness.results.recording import Recording, RunFiles
 from dkv_harness.results.statistics import Spread, spread
 
 MANIFEST_KEY = "bare_http_per_s"
-"""The manifest's key for the requests per second of an HTTP server that does no work.
+"""The key in a run's manifest for the machine's speed, which is measured before each workload.
 
-This measure of the machine's speed is taken before each workload.
+The speed is the requests per second of an HTTP server that does no work.
 """
 
 
 def bare_rate(recording: Recording) -> Spread | None:
-    """Return the machine's speed over all parts of the run, or None if it was never measured.
+    """Return the spread of the machine's measured speed over the whole run, or None if it was never measured.
 
     The speed is the throughput of an HTTP server that does no work.
     """

@@ -34,8 +34,8 @@ KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
 """The size of a YCSB record: ten fields of 100 bytes.
 
-Older stored runs have "YCSB" workloads with 16-byte values and another key distribution. The value size is part of a
-workload's identity, so ``compare`` never pairs those with the current ones.
+Some older stored runs have workloads with the same YCSB names, but with 16-byte values and another key distribution.
+``compare`` never mistakes those for the current workloads, because it also matches on the value size.
 """
 BATCH = 100
 PAGE = 100
@@ -47,7 +47,7 @@ OFFERED_PER_S = (500, 2_000, 4_000)
 Every compared system can serve these rates on two cores, so no queue distorts the latencies.
 """
 SHARE = 0.16
-"""The fraction of a core to which each node is limited when throughput is measured against cluster size.
+"""The CPU limit of each node, as a fraction of a core, when throughput is measured against cluster size.
 
 On two cores, nine such nodes leave enough CPU for a light load generator.
 """
@@ -70,9 +70,9 @@ ABLE: dict[str, Sequence[tuple[str, str]]] = {
 }
 """For each system, the pairs of (kind of operation, read level) that it supports."""
 CLOSED_ONLY = frozenset({"etcd-grpc", "nats", "zookeeper"})
-"""The systems that are not measured in an open loop, because the open-loop generator speaks only HTTP/1.1."""
+"""The systems that are not measured at a fixed request rate, because that load generator speaks only HTTP/1.1."""
 WHOLE_SINCE = (0, 5)
-"""The first version of dkv that has every operation."""
+"""The first version of dkv that supports every operation in the benchmark."""
 
 
 def kind(operation: str) -> str:
@@ -95,7 +95,7 @@ def is_able(system: str, cell: Cell) -> bool:
 
 
 def quick() -> tuple[Cell, ...]:
-    """Return the most informative cells, which take about twenty minutes."""
+    """Return the most informative workloads. Measuring all of them takes about twenty minutes."""
     return (
         *(_set(in_flight) for in_flight in IN_FLIGHT),
         *(_get("leader", in_flight) for in_flight in IN_FLIGHT),
@@ -113,7 +113,7 @@ def ycsb_workloads() -> tuple[Cell, ...]:
 
 
 def full() -> tuple[Cell, ...]:
-    """Return all cells, with those that can share a cluster next to each other."""
+    """Return all workloads, ordered so that those which can share a cluster are adjacent."""
     levels = sorted((*IN_FLIGHT, 16))
     cells = [_set(connections, target) for target in ("leader", "spread") for connections in levels]
     cells += [_get(target, connections) for target in ("leader", "follower", "spread") for connections in levels]
@@ -132,9 +132,10 @@ def full() -> tuple[Cell, ...]:
 
 
 def builds() -> tuple[Cell, ...]:
-    """Return the workloads in which builds of dkv are compared.
+    """Return the five workloads in which builds of dkv are compared.
 
-    They are sets by one writer and by a few and, under full load, sets and gets at the leader and sets at a follower.
+    Two have a light load: sets by one writer, and sets by a few writers. Three have a full load: sets at the leader,
+    gets at the leader, and sets at a follower.
     """
     return _set(1), _set(FEW), _set(BUSY), _get("leader", BUSY), _set(BUSY, "follower")
 

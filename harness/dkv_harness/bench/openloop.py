@@ -1,8 +1,8 @@
 """The open-loop HTTP load generator: it starts operations at a constant rate, whether or not replies have come.
 
 Latency counts from an operation's scheduled start, so a pause of the system shows in every operation that was due
-during the pause. A due operation takes a free connection or waits for one, and that wait is attributed to the system
-under test. Any further delay before it is sent is the generator's own lag, which is reported if it exceeds LATE_MS_MAX.
+during the pause. If no connection is free when an operation is due, the wait for one is blamed on the system under
+test. Any other delay before sending is the generator's own lag, which is reported if it exceeds LATE_MS_MAX.
 """
 
 from __future__ import annotations

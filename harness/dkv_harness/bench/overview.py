@@ -59,8 +59,10 @@ LOADS = {
 }
 """The workloads of the overview by name, in the order in which they are measured.
 
-The large values come last, because they leave the systems with background work. A single client's latency is reported
-as a mean. It sends nothing while it waits, so a median would hide even long waits.
+The workload with large values comes last, because it leaves the systems busy with background work.
+
+A single client's latency is reported as a mean, and not as a median. Such a client sends nothing while it waits, so
+even a long stall affects only one request, and would not change the median.
 """
 
 

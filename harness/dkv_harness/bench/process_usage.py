@@ -20,7 +20,7 @@ of clock. CPU_CLOCK_SCHED is the kind that counts nanoseconds. Python lacks cloc
 
 @dataclass(frozen=True, slots=True)
 class Cores:
-    """CPU use in cores: ``servers`` of all nodes together, and ``busiest`` of the busiest node."""
+    """CPU use in cores. ``servers`` is the total of all nodes, and ``busiest`` is the use of the busiest node."""
 
     servers: float
     busiest: float

@@ -34,9 +34,9 @@ class Progress(Protocol):
 
 
 def medians(samples: Sequence[Sample], figures: Sequence[Figure]) -> tuple[list[str], list[tuple[str, ...]]]:
-    """Return the columns (the systems, dkv first) and the rows of the live table.
+    """Return the column headings (the systems, dkv first) and the rows of the live progress table.
 
-    Each row has the name of a workload or figure, then each system's median so far, or "" if it has none.
+    Each row has the name of a workload or measurement, and then each system's median so far, or "" if it has none.
     """
     cells = statistics.by_cell(samples)
     once = statistics.by_figure(figures)

@@ -1,13 +1,15 @@
-"""``MatrixRun`` runs the benchmark matrix for ``bench.commands``.
+"""``MatrixRun`` measures a list of workloads (a *matrix*) on several systems, for ``bench.commands``.
 
-A cell is one workload configuration, a contender is a running cluster of one system, and a block is one uninterrupted
-period of load on one contender. In each round of a cell every system gets one block, and their order rotates. So a
-temporary disturbance of the machine affects all systems alike, and they are compared within each round. Round 0 is a
-warm-up that is not recorded: in it each system tries several numbers of connections, and keeps the fastest.
+A *cell* is one workload configuration, a *contender* is a running cluster of one system, and a *block* is one
+uninterrupted period of load on one contender.
 
-For each block the contender is resumed, left to settle on a leader, put under load, and paused again. The block is
-repeated if the leader changed, if the servers' request counter disagrees with the load generator's, or if the machine
-stalled.
+Each cell is measured in rounds. In a round, every system gets one block, and the order of the systems rotates from
+round to round. Systems are compared within each round, so a temporary disturbance of the machine affects them alike.
+Round 0 is an unrecorded warm-up, in which each system's fastest number of connections is found.
+
+For each block, the paused cluster is resumed, put under load once it has a stable leader, and paused again. The block
+is repeated if the leader changed, if the servers' request counter disagrees with the load generator's, or if the
+machine stalled.
 """
 
 from __future__ import annotations
@@ -83,7 +85,7 @@ async def _measure_beside(
     duration_s: float,
     connections: int,
 ) -> BlockResult:
-    """Like ``measure``, while a second generator sends the load of ``other``."""
+    """Measure the workload ``cell`` like ``measure``, while a second load generator runs the workload ``other``."""
     try:
         async with asyncio.TaskGroup() as group:
             beside = group.create_task(measure(contender, leader, other, rng, duration_s + 2 * BESIDE_MARGIN_S))
@@ -95,7 +97,7 @@ async def _measure_beside(
 
 
 def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
-    """Convert the result of a block in round ``number`` to the ``Sample`` that is stored."""
+    """Convert the result of one period of load in round ``number`` to the ``Sample`` that is stored."""
     counted = measured.counted
     used = measured.used
     latencies = histogram(counted.latencies)
@@ -130,32 +132,32 @@ WARM_UP_S_MAX = 2.0
 WITH_JIT = frozenset({"zookeeper"})
 JIT_FIRST_S = 40.0
 JIT_LATER_S = 6.0
-"""The warm-up times of a system on a JVM.
+"""The warm-up time of a system on a JVM before each new kind of operation.
 
-JIT_FIRST_S applies before its first workload, and JIT_LATER_S before each new kind of operation. A JVM interprets code
-until it has run often enough, and its compilers compete for the cores. ZooKeeper's throughput of sets still doubled
-after ten seconds.
+JIT_FIRST_S applies instead before the system's first workload. The warm-up is long because a JVM interprets code until
+it has run often enough, and its compilers compete for the cores. ZooKeeper's throughput of sets still doubled after ten
+seconds of load.
 """
 TRIALS = 4
-"""The approximate number of connection counts that a system tries, each for half of the warm-up time.
+"""About how many different numbers of connections are tried per system. Each trial takes half of the warm-up time.
 
 TRIALS, AROUND_S, START_S, CALIBRATION_S and LOAD_PER_S serve only to estimate a run's duration.
 """
 CHOICES = "connections_tried"
-"""The manifest's key for each system's throughput in each workload with each number of connections that it tried."""
+"""The key in a run's manifest for the connection trials: the throughput by system, workload and connection count."""
 AROUND_S = 0.9
 """The measured overhead of one period of load: resuming, finding the leader, and preparing and evaluating the load."""
 START_S = 4.0
 """The measured time to start one system and preload its keys."""
 CALIBRATION_S = 1.3
-"""The time that measuring the machine's speed takes before each cell."""
+"""The time needed to measure the machine's speed, which is done before each workload."""
 LOAD_PER_S = 15_000
 """Keys per second when preloading a cluster, for the slowest system that has batch writes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One planned period of load: one system under one cell's workload in one round."""
+    """One planned period of load: one ``system`` under one workload (``cell``) in one ``round``."""
 
     system: str
     cell: Cell
@@ -181,13 +183,16 @@ class MatrixStage:
 
 
 Taken = tuple[str, Cell, int]
-"""The system, cell and round of a sample that is already recorded."""
+"""Identifies a sample that is already recorded, by its system, its workload and its round."""
 
 
 def stages(
     cells: Sequence[Cell], systems: Sequence[str], rounds: int, is_able: Callable[[str, Cell], bool]
 ) -> tuple[MatrixStage, ...]:
-    """Plan the whole run, with one stage per cluster size and key count. A stage omits systems that have no block."""
+    """Plan the whole run as *stages*, one for each combination of cluster size and key count.
+
+    A stage leaves out the systems that support none of its workloads.
+    """
     shapes = list(dict.fromkeys((cell.nodes, cell.keys) for cell in cells))
     found = []
     for nodes, keys in shapes:
@@ -199,10 +204,10 @@ def stages(
 
 
 def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[MatrixStage, ...]:
-    """Return the stages still to be measured, given the samples already recorded in ``taken``.
+    """Return the part of the plan ``stages`` that is still to be measured, given the recorded samples ``taken``.
 
-    Systems are compared within a round. So if any system lacks a round, all systems repeat that round under a new
-    number.
+    Systems are compared within a round. So if a round is incomplete, it is measured again for all systems, under a new
+    round number.
     """
     found = []
     for stage in stages:
@@ -218,7 +223,9 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
 
 
 def _remaining_of_cell(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
-    """Yield the blocks of one cell that are still to be measured, preceded by a new warm-up."""
+    """Yield the periods of load (*blocks*) that are still to be measured for one workload, preceded by a new
+    warm-up.
+    """
     cell = blocks[0].cell
     systems = [block.system for block in blocks if block.round == WARM_UP]
     there = {number for _, known, number in taken if known == cell}
@@ -239,7 +246,7 @@ def _blocks_in_turn(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -
 
 
 def block_s(block: Block, seconds: float) -> float:
-    """Return the duration of a block's load. For the warm-up of a JVM, see ``load_of``."""
+    """Return the duration of a planned period of load. The longer warm-up of a JVM is handled by ``load_of``."""
     return seconds if block.counts else min(seconds, WARM_UP_S_MAX)
 
 
@@ -256,7 +263,7 @@ def load_of(block: Block, seconds: float, *, is_first: bool) -> tuple[Cell, floa
 
 
 def estimate_s(stages: Iterable[MatrixStage], seconds: float) -> float:
-    """Estimate how many seconds these stages take, with blocks of ``seconds``."""
+    """Estimate how many seconds these stages of a run take, if each measured period of load lasts ``seconds``."""
     total = 0.0
     for stage in stages:
         total += len(stage.systems) * (START_S + stage.keys / LOAD_PER_S)
@@ -272,7 +279,9 @@ def blocks_s(blocks: Iterable[Block], seconds: float) -> float:
 
 
 def _operation(block: Block) -> tuple[str, str, str, str]:
-    """Return a key that is equal for blocks that exercise the same server code, and so can share one warm-up."""
+    """Return a key that is equal for periods of load that exercise the same server code, and so need only one
+    warm-up.
+    """
     return block.system, matrix.kind(block.cell.operation), block.cell.level, block.cell.target
 
 
@@ -343,9 +352,9 @@ def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:
 
 
 async def choose_connections(runner: Runner, contender: Contender, leader: Leader, cell: Cell, trial_s: float) -> int:
-    """Try each candidate number of connections for ``trial_s``, and return the fastest.
+    """Run the workload with each candidate number of connections for ``trial_s``, and return the fastest number.
 
-    The contender must be running and have a stable leader.
+    The cluster must be running and have a stable leader.
     """
     targets = contender.targets(cell, leader)
     load = traffic.generate(cell, contender.dialect, _rng_for(runner, cell, -1))
@@ -422,7 +431,8 @@ class MatrixRun:
     async def _warm_up(self, contender: Contender, block: Block) -> int:
         """Warm up a cluster for a workload, and return the number of connections with which it is fastest.
 
-        If the cluster has run this operation before, trying the numbers of connections is the only warm-up.
+        If the cluster has run this kind of operation before, the separate warm-up is skipped, and only the connection
+        trials run.
         """
         cell, seconds = load_of(block, self._seconds, is_first=contender.name not in self._value_bytes)
         await contender.resume_all()

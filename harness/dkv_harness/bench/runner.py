@@ -1,7 +1,7 @@
 """``Runner`` starts and stops contenders (the clusters under test), and records the results of a benchmark.
 
-Every result is written to disk at once. If a node crashes, the measurement that uses its cluster ends, because results
-from half a cluster would be mistaken for those of a whole one.
+Every result is written to disk at once. If a node crashes, the measurement on its cluster is aborted. Otherwise the
+results of an incomplete cluster would be mistaken for those of a complete one.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Item = TypeVar("Item")
 STALL_S = 1.0
 """A flush that is delayed this long means that the machine or its disk has stalled. Load alone cannot explain it."""
 ATTEMPTS = 5
-"""How often a measurement is tried if the machine stalls during it."""
+"""The maximum number of attempts at a measurement during which the machine keeps stalling."""
 
 Make = Callable[[str, int, str], Contender]
 """Creates a cluster under test, not yet started, from a system's name, a number of nodes and a directory name."""
@@ -56,7 +56,10 @@ class Runner:
 
     @asynccontextmanager
     async def part(self, what: str) -> AsyncIterator[None]:
-        """Catch a HarnessError in the ``with`` block, report it and add ``what`` to ``broken``, so the run goes on."""
+        """Run one part of the benchmark in the ``with`` block, so that its failure does not end the run.
+
+        A HarnessError is caught and reported, and the part's name ``what`` is added to ``broken``.
+        """
         try:
             yield
         except HarnessError as error:
@@ -126,10 +129,10 @@ class Runner:
         return contender
 
     async def _end(self, contenders: Collection[Contender]) -> None:
-        """Stop the clusters, and delete their directories unless a node crashed or a HarnessError is propagating.
+        """Stop the clusters, and delete their directories.
 
-        This also runs while an exception propagates. If there is no exception and a node has crashed, it raises
-        HarnessError.
+        The directories are kept if a node has crashed, or if this is called while a HarnessError propagates. A crashed
+        node raises HarnessError, unless another exception is already propagating.
         """
         ending = sys.exception()
         await asyncio.gather(*(contender.system.stop() for contender in contenders))

@@ -1,4 +1,4 @@
-"""The groups of ``bench --figures`` that vary the number of nodes, the number of keys, or the offered rate.
+"""The measurements of ``bench --figures`` that vary the number of nodes, the number of keys, or the request rate.
 
 These compare one system with itself at different sizes, so the sizes must be measured close together in time. Every
 size is therefore measured in each round. The load is sets of 16 bytes at the leader, on 64 connections.
@@ -28,7 +28,10 @@ SIZES = (KEYS, 100_000, MANY_KEYS)
 SECONDS = 3.0
 WARM_UP_S = 2.0
 FILL_S_MAX = 240.0
-"""The timeout for preloading one system's keys: four times what the slowest needs for a million on two cores."""
+"""The timeout for preloading one system's keys.
+
+It is four times what the slowest system needs for a million keys on two cores.
+"""
 
 
 async def by_nodes(runner: Runner, systems: Sequence[str], rounds: int) -> None:
@@ -86,19 +89,23 @@ OPEN = msgspec.structs.replace(CLOSED, loop=Loop.OPEN)
 CLOSED_S = 3.0
 OFFERED_S = 4.0
 SHARES = (0.25, 0.5, 0.75)
-"""The request rates to offer, as fractions of the closed-loop throughput.
+"""The fixed request rates at which latency is measured, as fractions of a system's maximum throughput.
 
-At the full throughput the queue would grow without bound.
+At the maximum itself, the queue of requests would grow without bound.
 """
 APART = 1.2
-"""A faster system is offered an extra rate only if that rate exceeds the highest common rate by this factor."""
+"""The minimum ratio between an extra request rate for a faster system and the highest rate that all systems get.
+
+An extra rate that is closer than this is not measured.
+"""
 
 
 def rates(closed_per_s: Mapping[str, float]) -> dict[str, list[int]]:
-    """Return the request rates to offer to each system, ascending, given each system's closed-loop throughput.
+    """Return the fixed request rates at which to measure each system, in ascending order.
 
-    All systems are offered the fractions SHARES of the slowest system's throughput, so that their latencies can be
-    compared. Faster systems are also offered these fractions of their own throughput.
+    ``closed_per_s`` has each system's maximum throughput. All systems get the fractions SHARES of the slowest system's
+    throughput, so that their latencies can be compared at the same rates. Faster systems also get these fractions of
+    their own throughput.
     """
     slowest = min(closed_per_s.values())
     common = [_round(share * slowest) for share in SHARES]
@@ -114,7 +121,9 @@ def _round(rate: float) -> int:
 
 
 async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> None:
-    """Measure set latency against the offered rate, for systems that support an open loop. Raises HarnessError."""
+    """Measure the latency of sets at several fixed request rates, for the systems that allow it. Raises
+    HarnessError.
+    """
     able = [system for system in systems if matrix.is_able(system, OPEN)]
     async with runner.all_up(able, OFFERED_NODES, "offered") as contenders:
         closed: dict[str, float] = {}
@@ -140,7 +149,7 @@ async def offered_rates(runner: Runner, systems: Sequence[str], rounds: int) -> 
 
 
 async def _offer(runner: Runner, contender: Contender, cell: Cell, number: int) -> bool:
-    """Offer one rate for OFFERED_S and record the sample. Return whether the load generator was late."""
+    """Send load at one fixed rate for OFFERED_S, and record the sample. Return whether the generator fell behind."""
     measured, started_s = await load_settled(runner, contender, cell, number, OFFERED_S)
     runner.sample(sample(contender, cell, number, started_s, measured))
     return bool(measured.counted.late)

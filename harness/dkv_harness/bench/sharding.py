@@ -1,7 +1,8 @@
-"""The parts of ``bench --matrix shards``, which measures the costs and benefits of several Raft groups.
+"""Implements ``bench --matrix shards``, which measures the costs and benefits of having several Raft groups.
 
-Each part starts its own clusters and records figures (single numbers), which ``wording`` labels. ``commands`` runs the
-parts as it runs the groups of ``--figures``. A block is one measured period of load.
+The benchmark consists of parts (PARTS). Each part starts its own clusters, and records single numbers (*figures*),
+whose labels are in the module ``wording``. The module ``commands`` runs the parts in the same way as the choices of
+``--figures``. A *block* is one measured period of load.
 """
 
 from __future__ import annotations
@@ -32,20 +33,20 @@ from dkv_harness.results.measurements import CPU_LIMITER
 from dkv_harness.results.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
-"""The number of groups, and of replicas per group, of each system with a fixed layout."""
+"""The layout of each benchmarked configuration that has a fixed one: (Raft groups, replicas per group)."""
 PER_NODE_LAYOUT = layout.Layout(layout.PER_NODE, replicas=3)
 QUESTION = "What do several Raft groups cost and bring, beside one?"
 BLOCK_S = 3
-"""The default of ``--seconds``."""
+"""The default duration of one measured period of load (``--seconds``)."""
 NODES = 5
 FEW_CLIENTS = 8
 CLIENTS = 64
 MANY_CLIENTS = 256
 MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
-"""The Zipf exponent of the skewed load in ``hot``.
+"""The Zipf exponent of the skewed load in the measurement ``hot``.
 
-The hottest key gets a fifth of all sets, which is the fair share of one node out of five.
+With this exponent the hottest key gets a fifth of all sets, which is one node's fair share in a cluster of five.
 """
 BALANCING_BLOCKS = 11
 """How long the cluster may balance itself under load before it is measured, as a multiple of ``--seconds``.
@@ -55,13 +56,14 @@ By default that is 33 s, in which the cluster checks for hot slots three times.
 SIZES = (3, 6, 9)
 CLIENTS_PER_NODE = 64
 LIMITED_WARM_S = 0.5
-"""The wait between limiting the nodes' CPU in ``growth`` and measuring, so that request queues fill up. Under that
-limit a set takes up to 0.2 s.
+"""The warm-up time in the measurement ``growth``, between limiting the nodes' CPU and starting to measure.
+
+It lets the request queues fill up. With the CPU limit, a set takes up to 0.2 s.
 """
 BUSIEST_MIN = 0.9
-"""The fraction of its CPU quota (SHARE) that the busiest node must use for a sample of ``growth`` to count.
+"""A sample of ``growth`` counts only if the busiest node used at least this fraction of its CPU quota (SHARE).
 
-Below that, the load generator, the disk or other programs limit the throughput.
+Otherwise the throughput was limited by something else: the load generator, the disk or other programs.
 """
 ATTEMPTS = 3
 """How many times a period of load is attempted before its measurement is given up."""
@@ -134,7 +136,11 @@ class ShardingBenchmark:
                 self._note(nodes, "join-uneven", max(unevenness(after, nodes.system.nodes).values()))
 
     async def moves(self) -> None:
-        """Measure full load, alternately without moves and while a quarter of the slots move."""
+        """Measure latency under full load, alternately in a steady state and while a quarter of the slots change
+        groups.
+
+        A slot is a hash class of keys.
+        """
         async with self._up(SIX_OF_3, "moves") as nodes:
             await nodes.balance(is_on=False)
             pauses_s: list[float] = []
@@ -158,9 +164,9 @@ class ShardingBenchmark:
                 self._note(nodes, "pause-few", percentile_ms(pauses_s, 99), "ms")
 
     async def _moving(self, nodes: ShardedNodes, work: Work, clients: int, pauses_s: list[float]) -> RoutedBlock:
-        """Measure one period of load, which lasts until each slot in MOVED has moved once.
+        """Measure the load for as long as it takes to move each slot in MOVED to another Raft group once.
 
-        Append the longest set latency of each of those slots to ``pauses_s``.
+        For each of these slots, the longest latency of a set to it is appended to ``pauses_s``.
         """
         async with nodes.loaded(work, clients) as load:
             block = await nodes.measure(load, _move_slots(nodes))
@@ -268,10 +274,10 @@ class ShardingBenchmark:
         measure: Callable[[RoutedLoad], Awaitable[RoutedBlock]],
         flaw_of: Callable[[RoutedBlock], str] = lambda _: "",
     ) -> RoutedBlock:
-        """Run ``measure`` under a steady load, and return its block.
+        """Run ``measure`` under a steady load, and return its result.
 
-        Retry if the nodes' request counters disagree with the generator, or if ``flaw_of`` returns a message. Raises
-        Unreliable after ATTEMPTS tries.
+        The measurement is retried if the nodes' request counters disagree with the load generator's, or if ``flaw_of``
+        returns a reason to reject the result. Raises Unreliable after ATTEMPTS tries.
         """
 
         async def once() -> tuple[RoutedBlock, str]:
@@ -328,7 +334,7 @@ PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float,
     "per-node": (ShardingBenchmark.per_node, 2, "a set and a batch with a group for each node"),
     "growth": (ShardingBenchmark.growth, 5, "sets with 3, 6 and 9 nodes that have equal shares of a core"),
 }
-"""For each part: its method, about how many minutes it takes by default, and a description."""
+"""The parts of ``bench --matrix shards`` by name: each part's method, its usual minutes, and a description."""
 
 
 async def measure(part: str, block_s: float, runner: Runner, systems: Sequence[str], rounds: int) -> None:

@@ -1,10 +1,10 @@
-"""``bench --matrix builds``: measures builds of dkv in short slices of load that alternate between their clusters.
+"""``bench --matrix builds``: compares builds of dkv by alternating short periods of load (*slices*) between them.
 
-A machine's speed changes within seconds, so it is nearly the same in two consecutive slices of a fifth of a second. The
-idle clusters are not paused, because resuming one takes longer than a slice.
+A machine's speed varies over seconds, but is nearly the same in two consecutive slices of 0.2 s. The clusters that are
+waiting for their slice are not paused, because resuming one takes longer than a slice.
 
-Two clusters of one build can differ by a few per cent for as long as they run. So each round starts new clusters, and
-gives one sample for each build and workload. Confidence intervals are computed over the rounds, and never over the
+Two clusters of the same build can differ by a few per cent for as long as they run. So each round starts new clusters,
+and gives one sample for each build and workload. Confidence intervals are computed over the rounds, and never over the
 slices.
 """
 
@@ -44,17 +44,16 @@ SLICE_S = 0.2
 SAMPLE_S = 2.0
 """The default of ``--seconds``: the total duration of load on each build, per workload and round."""
 TRIMMED_SHARE = 0.2
-"""The fraction of turns with the highest ratios between the builds that is discarded, and likewise the lowest.
+"""The fraction of *turns* that is discarded as outliers at each end, after sorting by the ratio between the builds.
 
-A *turn* is one short slice of load on each build. A short disturbance hits only one build in a turn, and so distorts
-that turn's ratio.
+A turn is one short period of load on each build. A brief disturbance of the machine hits only one build in a turn, and
+so distorts that turn's ratio.
 """
 AROUND_S = 0.3
 START_S = 4.0
-"""The approximate overheads that are used to estimate a run's duration.
+"""The approximate time to start and stop a cluster, for estimating a run's duration.
 
-AROUND_S is the time that a workload takes in addition to its slices of load. START_S is the time to start and stop a
-cluster.
+AROUND_S, likewise, is the approximate time that each workload takes in addition to its load.
 """
 RUN_S_MAX = 270.0
 """The time limit for adding rounds while the results are too noisy for a verdict.
@@ -91,7 +90,7 @@ def usual_turns(slices: Slices) -> list[int]:
 
 
 def joined(slices: Sequence[LoadResult]) -> LoadResult:
-    """Return the sum of several slices. Pure."""
+    """Add up the results of several short periods of load (*slices*) into one result."""
     latencies = Counter[int]()
     for each in slices:
         latencies.update(each.latencies)
@@ -149,7 +148,8 @@ class SlicedRun:
     def _check_measured(self, runner: Runner) -> None:
         """Raise Unreliable if some workload has no sample.
 
-        That workload would be missing from the comparison, so the other workloads alone would decide the verdict.
+        Otherwise that workload would silently be missing from the comparison, and a regression in it would go
+        unnoticed.
         """
         measured = {sample.cell for sample in recording.read(runner.files.path).samples}
         if lost := [matrix.name(cell) for cell in self.cells if cell not in measured]:
@@ -223,7 +223,7 @@ class SlicedRun:
 
 @dataclass(frozen=True, slots=True)
 class _Reading:
-    """A cluster's leader and counters, before or after a cell's slices."""
+    """A cluster's leader and counters, as read before or after the load of one workload."""
 
     leader: Leader
     targets: list[str]

@@ -10,11 +10,11 @@ from types import TracebackType
 from dkv.runtime import linux
 
 PAUSES = "pauses_s"
-"""The manifest's key for the duration of each stall that caused a measurement to be repeated."""
+"""The key in a run's manifest that lists the durations of the machine's stalls that forced a repeated measurement."""
 FILE_NAME = "flushed"
 """The file that ``StallDetector`` writes, and deletes at its end."""
 FLUSH_PERIOD_S = 0.25
-"""How often ``StallDetector`` flushes. That is about a hundredth as often as the measured systems flush."""
+"""How often ``StallDetector`` flushes its file to disk. The systems under test flush about 100 times as often."""
 
 
 class StallDetector:
@@ -32,7 +32,9 @@ class StallDetector:
 
     @property
     def longest_s(self) -> float:
-        """The longest delay of a flush so far, including the flush in progress."""
+        """The longest time by which one of this detector's disk flushes has been late, including the flush in
+        progress.
+        """
         late_s = 0.0 if self._stopped.is_set() else time.monotonic() - self._flush_began_s - FLUSH_PERIOD_S
         return max(self._longest_s, late_s)
 

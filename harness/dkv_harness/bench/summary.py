@@ -67,7 +67,10 @@ def _heading(first: Cell) -> str:
 
 
 def load(cell: Cell) -> str:
-    """Describe the cell's properties that its table's heading omits: ``64 in flight, 1 KiB``."""
+    """Describe the workload for its row in a summary table, such as ``64 in flight, 1 KiB``.
+
+    Properties that the table's heading already states are left out.
+    """
     mix = [wording.operation(cell)] if _is_mix(cell) else []
     return ", ".join([*mix, wording.pressure(cell), *wording.unusual(cell)])
 
@@ -103,7 +106,7 @@ def _ratio(cell: Cell, systems: Mapping[str, Sequence[Sample]], peer: str, rng: 
 
 
 def figures_table(recording: Recording, rng: Random) -> str:
-    """Format the table of the figures and their distributions; "" if the run has no figures."""
+    """Format the table of single-number measurements, such as failover times, or return "" if the run has none."""
     in_parts = len(recording.parts) > 1
     head = (
         *("what", "system", " measurements", " median", " p90", " least–greatest", f" {OURS} / system"),
@@ -133,9 +136,10 @@ def figures_table(recording: Recording, rng: Random) -> str:
 
 
 def _figure_ratio(ours: Sequence[Figure], theirs: Sequence[Figure], rng: Random) -> str:
-    """Format the ratio of two systems' single measurements, as the median of the per-round ratios.
+    """Format the ratio between two systems' values of one measurement, as the median of the per-round ratios.
 
-    If they were measured in different parts of the run, the ratio of their medians is used instead.
+    If the rounds cannot be paired, because the systems were measured by separate invocations of ``bench``, the ratio of
+    their medians is used instead.
     """
     if ratios := statistics.figure_ratios(ours, theirs):
         return wording.ratio(ratios.median, of_median(ratios.values, rng))
@@ -283,7 +287,10 @@ def abstract(run: Recording) -> str:
 
 
 def _beside_builds(run: Recording) -> str:
-    """Describe the range of dkv's ratios to other builds of dkv; "" unless all other systems are such builds."""
+    """Summarise this build's throughput relative to each other build of dkv, as a range over the workloads.
+
+    Returns "" unless all other systems in the run are builds of dkv.
+    """
     others = {sample.system for sample in run.samples} - {OURS}
     if not others or not all(map(wording.is_other_build, others)):
         return ""
@@ -300,7 +307,7 @@ def _beside_builds(run: Recording) -> str:
 
 
 def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:
-    """Format the abstract's one example measurement, with each system's median and range."""
+    """Format the measurement that the summary's abstract quotes as an example, with each system's median and range."""
     spreads = (
         f"{wording.style(system).label} {wording.spread(values[system], unit)}"
         for system in sorted(values, key=wording.order)
@@ -356,7 +363,10 @@ def setup(run: Recording) -> Iterator[str]:
 
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
-    """Return the manifest's versions, except those of measured systems, which are shown with their configurations."""
+    """Return the software versions in the run's manifest, except those of the systems under test.
+
+    The summary shows those with each system's configuration.
+    """
     versions = manifest.get("versions")
     measured = manifest.get("configurations", {})
     if not isinstance(versions, Mapping):

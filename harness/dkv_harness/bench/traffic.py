@@ -23,15 +23,18 @@ if TYPE_CHECKING:
     import random
 
 DRAWS = 50_000
-"""The number of operations in a randomly drawn sequence. Four seconds of load repeat it once or twice."""
+"""The length of a randomly drawn sequence of operations, which the load generator then repeats.
+
+Four seconds of load go through the sequence once or twice.
+"""
 DISTINCT_MAX = 50_000
 """The maximum number of keys that requests cycle through. If the store has more, this many are sampled at random."""
 RECENT_AFTER = 1_000
-"""An inserted key is used no earlier than this many operations after its insert, so that it exists by then."""
+"""A newly inserted key is not used again for at least this many operations, so that its insert has completed."""
 PLACES = 65_521
-"""The number of possible offsets at which a value starts in the random text of ``Values``.
+"""The number of different offsets at which a key's value can start in the random text that values are cut from.
 
-A key's checksum modulo this number selects the offset. It is prime, so that keys spread over all offsets.
+The offset is the key's checksum modulo this number. The number is prime, so that keys spread over all offsets.
 """
 _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
@@ -45,7 +48,10 @@ class Traffic:
     requests: tuple[Request, ...]
     order: tuple[int, ...]
     counted_share: float = 1.0
-    """Operations per request. It is below 1 with read-modify-writes, which are two requests but count once (YCSB)."""
+    """The number of counted operations per request.
+
+    It is below 1 if the load has read-modify-writes, because YCSB counts their two requests as one operation.
+    """
 
 
 class _TrafficBuilder:
@@ -85,7 +91,7 @@ class Values:
 
 
 def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
-    """Build the requests for one block of this cell, in the given system's dialect."""
+    """Build the requests for one period of load of the workload ``cell``, in a system's request format ``dialect``."""
     operation = cell.operation
     writer = _TrafficBuilder()
     anywhere = cell.target != "leader"

@@ -1,8 +1,8 @@
-"""The group ``watches`` of ``bench --figures``: the time from sending a set until all watchers have its event.
+"""Implements ``bench --figures watches``, which measures the time from sending a set until all watchers have its event.
 
 WATCHERS connections to the leader watch one prefix, and one client sets a key under it SETS times. It pauses between
-the sets, so the delay is that of an idle system. All connections stay open. A round's result is the median, over its
-sets, of the slowest watcher's delay.
+the sets, so the system is otherwise idle. All connections stay open. For each set the slowest watcher's delay is taken,
+and a round's result is the median of these delays.
 """
 
 from __future__ import annotations

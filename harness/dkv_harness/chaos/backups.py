@@ -25,17 +25,18 @@ from dkv_harness.workloads.side_client import RunContext, SideClient
 NAME = FOLDER = "backups"
 EVERY_S = 20.0
 USUAL_MAX = 10
-"""By default a run takes one backup per ``EVERY_S``, up to ``USUAL_MAX``. Restoring and reading one takes about two
-seconds, so backups make a run at most a tenth longer.
+"""The maximum number of backups that a run takes by default. Up to this limit it takes one per ``EVERY_S``.
+
+Restoring and reading a backup takes about two seconds, so backups make a run at most a tenth longer.
 """
 AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
 OWN_KEYS = 8
 WRITE_EVERY_S = 0.02
-"""The number of keys that an extra client writes, and the pause between its writes.
+"""The pause between the writes of an extra client, which writes OWN_KEYS keys.
 
-This client gives the backups known contents to be checked against. It runs only if neither the recorded history nor an
-*owner* (the only writer of a prefix) knows what the store holds.
+Its writes give the backups known contents to be checked against. It is needed only if the store's contents are not
+known otherwise, either from the recorded history or from an *owner* (a client that is the only writer of a prefix).
 """
 
 
@@ -45,10 +46,12 @@ def backups_for(duration_s: float) -> int:
 
 
 def moments(plan: Plan, count: int) -> list[float]:
-    """Choose when to take backups: one time in each of ``count`` equal parts of the period in which faults occur.
+    """Choose the times of ``count`` backups.
 
-    If a part contains a fault, the time lies in the second half of that fault. Otherwise it lies in the middle of the
-    part. The choice has its own random generator, so a seed's plan is the same with any number of backups.
+    The period in which faults occur is divided into ``count`` equal parts, and each part gets one backup. If a part
+    contains a fault, the backup is taken in the second half of that fault. Otherwise it is taken in the middle of the
+    part. This function has its own random generator, so the number of backups does not change the plan that a seed
+    generates.
     """
     rng = random.Random(f"backups {plan.seed}")
     part_s = (plan.duration_s - plan.quiet_s) / count
@@ -98,7 +101,11 @@ class BackupTaker(SideClient):
                 await self._take(number)
 
     def assumptions(self) -> list[Assumption]:
-        """Report whether all backups were taken. A node may refuse one, but the run has then tested less."""
+        """Report whether all planned backups were taken.
+
+        A node is allowed to refuse a backup, so a missing one is no violation. It only means that the run has tested
+        less.
+        """
         sentence = f"{len(self._taken)} of {self.count} were taken"
         held = len(self._taken) == self.count
         if self._refusals and not held:
@@ -106,7 +113,10 @@ class BackupTaker(SideClient):
         return [Assumption(name="backups taken", held=held, sentence=sentence)]
 
     async def finish(self, context: RunContext) -> list[Check]:
-        """Restore and check the backups in order, up to the first that is not valid. Empty if none was taken."""
+        """Restore and check the backups in order, stopping at the first that fails.
+
+        Returns a list with one check, or an empty list if no backup was taken.
+        """
         context.announce("restoring the backups")
         writes = copies.writes_of(context.events if self.plan.work.is_on_registers else self._own_writes)
         restored = []

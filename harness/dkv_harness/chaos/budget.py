@@ -3,12 +3,13 @@
 Invariants:
 
 - No run goes on past the time budget.
-- A series passes only if each of its clusters was seen to recover. So that this rule does not fail a correct system, a
-  further run begins only if the budget also has room for the system's maximum recovery time.
+- A series passes only if the cluster of every run was seen to recover from its faults. A correct system must not fail
+  this rule for lack of time. So after the first run, another begins only if the remaining time also covers the system's
+  maximum recovery time.
 
-The budget may end after a run's cluster has recovered, but before the run has a verdict. Such a run is reported as left
-out. It makes the series undecided only if it was the first run or if it hung. Otherwise the exit code would depend on
-the moment at which the budget happens to end.
+The time may run out after a run's cluster has recovered, but before the run has a verdict. Such a run is reported as
+left out, and normally does not affect the result. Otherwise the exit code would depend on the moment at which the
+budget happens to end. It makes the series undecided only if it was the first run, or if it hung.
 """
 
 from __future__ import annotations
@@ -35,18 +36,19 @@ from dkv_harness.runtime.terminal import clean
 RESERVE_S = 7.0
 """The part of a time budget that no run may use. It covers Python's startup, stopping the nodes, and the summary."""
 FIRST_OVERHEAD_S = 15.0
-"""The assumed time for a run's startup and final checks, until a run has measured that time on this machine."""
+"""The assumed time for a run's startup and final checks. It is used until the first run has measured that time."""
 OVERHEAD_MARGIN = 1.5
-"""The safety factor on the median time for startup and final checks, used when planning the last run.
+"""The safety factor on the median time that runs need for startup and final checks.
 
-With this margin, the end of the time budget seldom cuts that run off.
+It is used to choose the length of the last run, so that the end of the time budget seldom cuts that run off.
 """
 START_FRACTION = 0.5
-"""The fraction of a run's overhead (startup and final checks) that is assumed to pass before its recovery begins."""
+"""The fraction of a run's overhead (startup and final checks) that is assumed to come before the cluster's recovery."""
 HUNG_S = 120.0
-"""A run counts as hung if it had this much more time than two tries need, and still reached no verdict.
+"""The spare time beyond which a run that used up the time budget counts as hung.
 
-Such a run did not just start too late in the time budget.
+A run is hung if it began with time for two tries plus this much, and still reached no verdict. With less time, it may
+simply have started too late.
 """
 
 
@@ -116,9 +118,10 @@ class Budget:
             is_first = False
 
     def _try_twice(self, deal: Deal, path: Path, *, is_first: bool) -> tuple[Attempt, str]:
-        """Execute a run, and retry it with less load if its verdict is undecided.
+        """Execute a run, and retry it once with less load if its verdict is undecided.
 
-        Return the attempt that counts, and a reason if lack of time prevented a verdict, or else "".
+        Returns the attempt whose result counts, and a message. The message is "" unless the time budget was too short
+        to reach a verdict.
         """
         first = self._timed(deal, path)
         if self._was_cut_off(first):
@@ -162,7 +165,8 @@ class Budget:
 def _has_recovered(undecided: Attempt) -> bool:
     """Whether the cluster of an undecided run served requests again after its faults.
 
-    Any verdict proves that, because a cluster that does not recover is a violation, and not undecided.
+    If the run produced a ``Verdict``, the cluster has recovered, because a failure to recover would have been a
+    violation and not an undecided result.
     """
     return isinstance(undecided.outcome, Verdict | TimeoutAfterRecovery)
 
@@ -182,9 +186,9 @@ def _doubt(attempt: Attempt) -> str:
 
 
 def _workloads_in_doubt(attempt: Attempt) -> list[str]:
-    """Return the workloads whose own checks are undecided.
+    """Return the workloads whose workload-specific checks were undecided in this run.
 
-    The list is empty if too few operations succeeded in the run as a whole.
+    The list is empty if too few operations succeeded in the run as a whole, since no single workload is then to blame.
     """
     made = attempt.outcome.checks if isinstance(attempt.outcome, Verdict) else ()
     undecided = {check.name for check in made if check.validity is Validity.UNKNOWN}

@@ -71,12 +71,15 @@ NODES = 5
 EPISODE_NODES = 3
 """The default number of nodes for ``--episodes``.
 
-The cluster is small, so that there are as few healthy nodes as possible that could hide one node's bug.
+The cluster is small, because additional healthy nodes could hide a bug in one node.
 """
 SHRINK_RERUNS = 2
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
-"""The range from which ``--budget`` draws its seed. It is small, because its runs' seeds have three more digits."""
+"""The upper bound of the random seed of ``--budget``.
+
+It is kept small because each run's seed is this seed with three more digits.
+"""
 
 
 def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
@@ -147,10 +150,10 @@ def _run_plan(pair: Pair, out: Path, setting: Setting, tries_max: int | None) ->
 
 
 def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path | None:
-    """Return the folder to change into for repeating ``run``, or None to stay in the current one.
+    """Return the working directory in which to repeat the recorded ``run``, or None to stay in the current one.
 
-    A ``node_command`` given now is relative to the current folder. In that case the run's folder is only added to
-    ``sys.path``, so that its adapter can be imported.
+    If the user has given a new ``node_command``, it is relative to the current directory, so the result is None. The
+    recorded run's working directory is then added to ``sys.path`` instead, so that its adapter can still be imported.
     """
     names = origin.relative_names(former.system, None if node_command else former.cluster.node_command)
     folder = origin.folder_for(names, Path.cwd(), former.started_in, run)
@@ -160,9 +163,9 @@ def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path |
 
 
 def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
-    """Warn if settings are given for a user's adapter that has no ``setting_names`` to check them against.
+    """Warn if ``--setting`` is used with a user's adapter that has no ``setting_names``, so typos cannot be detected.
 
-    Built-in systems need no warning: where they lack ``setting_names``, their nodes refuse a wrong name.
+    Built-in systems need no warning. They either have ``setting_names``, or their nodes refuse an unknown name.
     """
     is_own = system != "dkv" and system not in registry.BUILT_IN
     if settings and is_own and registry.find(system).setting_names is Adapter.setting_names:
@@ -170,10 +173,12 @@ def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
 
 
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
-    """Build the ``Setting`` from the options. When a run is repeated, its manifest ``former`` supplies the defaults.
+    """Build the ``Setting``, the options that all runs of this command share.
 
-    If the kernel network is requested, or is available under ``auto``, this process is replaced by the same command in
-    a new network namespace, unless it is in one already.
+    When a run is repeated, its manifest ``former`` supplies the defaults.
+
+    If network faults are to be injected in the kernel (by request, or because ``auto`` finds that possible), this
+    process re-executes itself in a new network namespace, unless it is in one already.
     """
     system = former.system if former else options["system"]
     for_dkv = (*OF_DKV, "backups", "flood")
@@ -203,10 +208,10 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
 
 
 def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
-    """Return the age at which unflushed writes survive a power loss on the testbed's disks, or None for never.
+    """Return the seconds after which the simulated disks persist unflushed writes on their own, or None for never.
 
-    Unless ``asked_s`` is given, a repeated run keeps its recorded value, even if its adapter's default has changed
-    since.
+    Such writes then survive a simulated power loss. ``asked_s`` is the value of ``--writeback``. Without it, a repeated
+    run uses its recorded value, even if its adapter's default has changed since.
     """
     usual_s = former.cluster.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
@@ -281,7 +286,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
 
 
 def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
-    """Generate the plan of one run of ``--budget``, from the variation that ``deal`` describes."""
+    """Generate the plan for one run of ``--budget``. ``deal`` has the workload, faults and size chosen for that run."""
     if deal.focus is Focus.EPISODES:
         return _draw_episodes(options, deal.workload, deal.seed, deal.size, deal.kinds, deal.duration_s, deal.rate)
     return _draw(
@@ -307,9 +312,10 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
 def _draw_episodes(
     options: dict[str, Any], workload: str, seed: int, size: Size, kinds: Sequence[str], duration_s: float, rate: float
 ) -> Pair:
-    """Generate a plan with episodes (``dkv_harness.chaos.episodes``).
+    """Generate a plan whose faults come in *episodes*, which interrupt Raft activities
+    (``dkv_harness.chaos.episodes``).
 
-    If ``rate`` is 0, the episodes' own requests are the only load.
+    If ``rate`` is 0, no workload runs, and the episodes' own requests are the only load.
     """
     conditions = replace(ClusterSpec.of(options), layout=size.layout)
     pair = _draw(
@@ -336,7 +342,10 @@ def _draw_episodes(
 
 
 def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int | str] | None = None, **more: Any) -> Pair:
-    """Call ``draw`` with what all plans of a command share. Settings that the user gave override ``settings``."""
+    """Generate a plan by calling ``draw`` with the arguments that are the same for all runs of this command.
+
+    Node settings that the user gave override those in ``settings``.
+    """
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
     usual = adapter.fault_settings if adapter else settings or {}
@@ -403,9 +412,9 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
 
 
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
-    """Shrink a failed run's plan, with the trials under ``out``, and return the exit code.
+    """Search for a smaller plan that reproduces a failed run, and return the exit code.
 
-    A failed run of the best plan is kept as ``out``/smallest, also after Ctrl-C.
+    The trial runs go into ``out``. A failed run of the best plan so far is kept as ``out``/smallest, even after Ctrl-C.
     """
     original: Path = options["shrink"]
     known = load_verdict(original)

@@ -16,7 +16,7 @@ from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.workloads.owners.model.promises import NEVER_CHECKED
 
 KEY = "covered"
-"""The key of a run's ``Covered`` in its verdict's statistics."""
+"""The key under which a verdict's statistics store what the run has tested (``Covered``)."""
 NEW_LEADER = "new leader"
 REPEAT = "repeated write"
 MOVE = "moved slot"
@@ -36,17 +36,19 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     faults: dict[str, int] = {}
     """For each kind of fault, how often it was seen to take effect."""
     states: dict[str, int] = {}
-    """How often a rare state was seen. It may have been reached more often."""
+    """For each rare state of the cluster, how often it was observed. It may also have occurred unobserved."""
     checks: dict[str, int] = {}
     """For each check, the number of runs in which it passed."""
     promises: dict[str, int] = {}
-    """For each guarantee in dkv's manual, how often the checking clients (*owners*) and scripts tested it."""
+    """For each guarantee in dkv's manual, how often it was tested, by scripts or by clients that verify their
+    own keys.
+    """
     episodes: dict[str, int] = {}
-    """The number of steps that the episodes ran, and of the episodes' checks that passed."""
+    """Counts for the fault episodes (``chaos --episodes``): how many steps ran, and how many of their checks passed."""
     interrupted: dict[str, int] = {}
-    """How often a fault (*obstacle*) interrupted a Raft activity such as an election.
+    """For each pair of a Raft activity, such as an election, and a fault, how often the fault interrupted the activity.
 
-    The key is the name that ``interruption`` gives the pair.
+    The function ``interruption`` builds the key from the pair.
     """
     missed_changes: dict[str, int] = {}
     """The number of membership changes that were requested while some node was faulty for the whole change."""
@@ -61,8 +63,9 @@ def interruption(activity: str | None, obstacle: str | None) -> str:
 def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> dict[str, int]:
     """Return 1 for each workload that a run with these checks has tested, and 0 for the others.
 
-    The checks must be examined one by one. A violation decides a run even if other checks are undecided or were never
-    made, and if the violation is a known one, the series still passes.
+    A workload counts as tested if enough operations succeeded and its own check was decided. The run's overall verdict
+    does not show that. One violation decides the verdict even if other checks are undecided or were never made, and a
+    series still passes if that violation is a known one.
     """
     decided = {check.name for check in checks if check.validity is not Validity.UNKNOWN}
     return {name: int({WORK, WORKLOADS[name].check or WORK} <= decided) for name in workloads}
@@ -81,13 +84,15 @@ class Scope:
     unavailable: Mapping[str, str] = field(default_factory=dict)
     """The kinds of fault that were asked for but that this machine cannot inject, each with reason and remedy."""
     other_kinds: Mapping[str, str] = field(default_factory=dict)
-    """The kinds of fault that the series does not use although they are not ``unavailable``, each with the reason."""
+    """The kinds of fault that this machine could inject but that the series does not use, each with the reason."""
     other_workloads: Collection[str] = ()
     """The system's workloads that the options exclude."""
     occasional_checks: Mapping[str, str] = field(default_factory=dict)
-    """The checks that only some runs make, each with the reason to report if no run made it."""
+    """The checks that only some runs perform. Each has the explanation to print if no run of the series
+    performed it.
+    """
     interruptions: Collection[tuple[str, str]] = ()
-    """The pairs of a Raft activity, such as an election, and a fault that interrupts it, which episodes may have."""
+    """The (Raft activity, fault) pairs that the series may test, such as an election that is interrupted by a crash."""
 
 
 @dataclass
@@ -97,7 +102,7 @@ class Coverage:
     scope: Scope
     total: Covered = field(default_factory=Covered)
     unjudged: list[str] = field(default_factory=list)
-    """A sentence for each run that was begun but does not count."""
+    """A sentence for each run that was started but is excluded from the results, for example because time ran out."""
     dropped: dict[int, str] = field(default_factory=dict)
     """The seeds that were begun but have no result at all, each with the reason."""
 
@@ -144,10 +149,10 @@ class Coverage:
         return rows
 
     def left_out_of_episodes(self) -> list[str]:
-        """Return sentences on what the episodes did not test.
+        """Return sentences that say what the fault episodes (``chaos --episodes``) did not test.
 
-        There is one for each Raft activity that some kind of fault never interrupted, and one for each reason why a
-        check was skipped.
+        One sentence per Raft activity, such as an election, lists the kinds of fault that never interrupted it. Further
+        sentences give the reasons for which checks were skipped.
         """
         sentences = []
         for activity, counts in self._interruptions().items() if self.total.episodes else ():
@@ -207,7 +212,10 @@ class Coverage:
 
 
 def faults_by_reason(reasons: Mapping[str, str]) -> list[str]:
-    """Return a sentence for each reason, with its kinds of fault. A whole family is given by its name."""
+    """Group kinds of fault by their reason in ``reasons``, and return one sentence for each reason.
+
+    If all kinds of one family of faults have the same reason, the sentence names only the family.
+    """
     sentences = []
     for reason in dict.fromkeys(reasons.values()):
         kinds = [kind for kind in KINDS if reasons.get(kind) == reason]

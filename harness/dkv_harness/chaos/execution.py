@@ -1,4 +1,4 @@
-"""Runs a plan on real nodes in a directory: alone (``execute``), in a series (``run_or_keep``), or to shrink it."""
+"""Runs a plan on real nodes: as a single run (``execute``), as one of a series (``run_or_keep``), or for shrinking."""
 
 from __future__ import annotations
 
@@ -53,9 +53,12 @@ REFUSED_SETTING = "--setting names something that the nodes refuse"
 REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
 """Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
 REFUSAL_LINES = 500
-"""How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
+"""How many of a node log's last lines are searched for the message that rejects a setting.
+
+The number is large because a program may print its whole help after that message.
+"""
 DRAWING_FLAGS = ("--faults", "--every", "--lasting", "--setting", "--episodes")
-"""The options that decide how a plan is drawn, and that the plan does not record as they were given."""
+"""The options that influence the random generation of a plan, but cannot be read back from the plan itself."""
 
 
 @dataclass(frozen=True)
@@ -66,7 +69,9 @@ class Setting:
     network: str
     as_json: bool
     cluster: ClusterSpec
-    """The cluster, except for its system and size, which each plan gives."""
+    """The cluster's configuration, except for the system under test and the number of nodes, which come from
+    the plan.
+    """
     keep_going: bool = False
     hold: bool = False
     promise: str | None = None
@@ -88,7 +93,10 @@ _RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fie
 
 
 def recorded(source: Setting | Manifest) -> dict[str, Any]:
-    """Return the options that both ``Setting`` and ``Manifest`` have. With the plan, they say how to repeat a run."""
+    """Return the options that are needed, together with the plan, to repeat a run.
+
+    ``source`` is either the current command's ``Setting`` or a stored run's ``Manifest``.
+    """
     return {name: getattr(source, name) for name in _RECORDED} | source.cluster.recorded
 
 
@@ -192,12 +200,14 @@ def run_or_keep(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = 
 
 
 def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool) -> Verdict | None:
-    """Return the verdict in ``path`` if it is from the same plan and programs. Otherwise clear ``path`` for a new run.
+    """Return the verdict of an earlier run in ``path`` if it can be reused. Otherwise clear ``path`` and return None.
 
-    A violation may never recur, so a run that found one is moved aside and not deleted. Raises UsageError if the stored
-    run had other options, unless ``may_differ`` is true. Another version may generate another plan from the same
-    options. So if the programs' fingerprint has changed, only the plans' ``_outline`` and the DRAWING_FLAGS are
-    compared.
+    A verdict is reused if the programs under test are unchanged, and it either comes from the same plan or is a
+    violation. An earlier run with a violation is never deleted but moved aside, because the violation may never recur.
+
+    Raises UsageError if the earlier run had other options, unless ``may_differ`` is true. Options are normally compared
+    by comparing the plans. But another version may generate a different plan from the same options. So if the programs
+    have changed, only the plans' ``_outline`` and the DRAWING_FLAGS are compared.
     """
     if (former := load_manifest(path)) is None:
         return None
@@ -223,7 +233,7 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
 
 
 def _outline(plan: Plan) -> tuple[object, ...]:
-    """Return the fields of a plan that options give directly, in every version."""
+    """Return the fields of a plan that come directly from command-line options, and so do not depend on the version."""
     return plan.system, plan.nodes, plan.workload, plan.duration_s, plan.clients, plan.rate
 
 
@@ -237,7 +247,7 @@ def _drawing_options(command: str) -> set[tuple[str, str]]:
 
 
 class Trials:
-    """Runs the shrinker's candidate plans. It keeps the records and logs of failed runs, and deletes all other runs.
+    """Runs the candidate plans while a failing plan is shrunk. Only the directories of failed runs are kept.
 
     A run has failed if it violates one of the checks in ``names``, or any check if ``names`` is empty.
     """

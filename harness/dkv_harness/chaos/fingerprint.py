@@ -21,13 +21,14 @@ from dkv_harness.experiment.files import CLUSTER, MANIFEST
 from dkv_harness.systems.adapter import Adapter
 
 PROGRAMS = "programs.json"
-"""The name of the file, in a run's directory, with the digest of each file that the nodes' command lines named."""
+"""The name of the file in a run's directory that lists a hash of each file named on the nodes' command lines."""
 
 
 def fingerprint(adapter: Adapter | None, node_command: str | None) -> str:
-    """Return a digest of the version, of the files that a node's command names, and of the adapter's or dkv's source.
+    """Return a hash that changes when the programs under test change.
 
-    Files that a program loads by itself are not seen; an adapter's ``version`` can stand for those.
+    It covers the version, the files that a node's command names, and the source of the adapter or of dkv. It does not
+    cover files that a program loads by itself. An adapter can account for those in its ``version``.
     """
     words = [*map(str, adapter.program)] if adapter else [*words_of(node_command)] if node_command else []
     names = _named_by(words)
@@ -42,9 +43,10 @@ def fingerprint(adapter: Adapter | None, node_command: str | None) -> str:
 
 
 def note_programs(run: Path) -> None:
-    """Write ``PROGRAMS`` for a run that has ended.
+    """After a run, record a hash of each file that its nodes' command lines named, in the file ``PROGRAMS``.
 
-    An adapter may name its program only in ``command``, which needs a cluster, so ``fingerprint`` cannot see it.
+    This complements ``fingerprint``, which is computed before the run. Some adapters reveal their program's path only
+    when they build a node's command line, which needs an existing cluster.
     """
     roster = RunDir(run / CLUSTER).load()
     lines = [line for node in (roster.nodes if roster else ()) for line in node.commands]
@@ -58,7 +60,10 @@ def note_programs(run: Path) -> None:
 
 
 def has_same_programs(run: Path) -> bool:
-    """Whether the files that ``note_programs`` saw are known to be unchanged."""
+    """Whether the program files that ``run`` used are unchanged since ``note_programs`` recorded their hashes.
+
+    Returns False if that cannot be determined.
+    """
     try:
         noted = json.loads((run / PROGRAMS).read_bytes())
         return all(_digest(name).hex() == digest for name, digest in noted.items())

@@ -1,7 +1,8 @@
 """``IdlePhase`` checks that keys expire in a cluster to which nobody writes.
 
-Every write advances dkv's replicated clock, so load hides a timer that has stopped. Timers tend to stop when a role
-changes. So the phase may also depose the leader while an expiry is due, and then make the same node lead again.
+Keys expire by dkv's replicated clock, which advances with every write and otherwise by a timer. So under load, a
+stopped timer goes unnoticed. Such timers tend to stop when a node's Raft role changes. To test that, the phase may also
+depose the leader while a key is about to expire, and then make the same node the leader again.
 """
 
 from __future__ import annotations
@@ -36,17 +37,22 @@ FAULT_S = 2.0
 GRACE_S = 4.0
 """The extra time by which a key may expire late, in addition to what ``Lifetime`` allows.
 
-It is needed because successful reads, which bypass the log, do not prove that the cluster can commit.
+A key expires only when the cluster commits a log entry. The check sees only that reads succeed, and reads can succeed
+while commits are still stalled.
 """
 WAIT_S_MAX = 20.0
-"""The maximum wait for a key to expire, after which it is left unchecked. Only slow or failing reads take so long."""
+"""The maximum wait for a key to expire. After this time, the check gives up on that key without a verdict.
+
+The limit is reached only if reads are slow or fail.
+"""
 POLL_S = 0.1
 
 
 class IdlePhase(SideClient):
     """Checks that keys expire in a cluster that gets no writes.
 
-    It runs after the final reads, and must come after all side clients that still write at that stage.
+    It runs after the run's final reads. In the list of side clients, it must come after all those that still write at
+    that stage.
     """
 
     def __init__(self, system: DkvSystem, experiment: Experiment) -> None:

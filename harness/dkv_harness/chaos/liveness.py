@@ -1,14 +1,14 @@
-"""``Liveness`` checks that the healthy majority serves requests while a fault on one node lasts.
+"""``Liveness`` checks that the healthy majority serves requests while one node has a fault.
 
-Only plans of dkv 0.13 and older have such faults, and these plans must still be replayed. New plans have episodes
-instead.
+It is needed only to replay plans from dkv 0.13 and older. Newer plans make this check with episodes
+(``dkv_harness.chaos.episodes``).
 
-Healing a fault hides the bugs in which a faulty node blocks the others, such as a leader that cannot write but keeps
-leading. So the fault stays until the other nodes have served a write and a read, which takes a correct system little
-time.
+In some bugs a faulty node blocks the others, for example a leader that cannot write but keeps leading. Healing the
+fault on schedule would hide such a bug. So the fault is kept until the other nodes have served a write and a read,
+which a correct system does quickly.
 
-Time counts towards the time limit only while all the other nodes answer status requests promptly. So an overloaded
-machine causes no violation. The fault then goes unchecked.
+The clock of the time limit runs only while all the other nodes answer status requests promptly. So an overloaded
+machine cannot cause a violation. In that case the check is skipped for this fault.
 """
 
 from __future__ import annotations
@@ -34,11 +34,15 @@ TIMEOUTS_S = (1.0, 5.0)
 """The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""
 RETRY_S = 0.1
 STEP_S = 0.25
-"""The polling interval. Each sleep counts this much towards the time limit, however long it really takes."""
-STATUS_AGE_S_MAX = 3.0
-"""The maximum age of a node's status for the node to count as responsive.
+"""The polling interval.
 
-A hung node delays each poll by a second, so the latest poll may have begun over two seconds ago.
+Each poll advances the clock of the liveness time limit by exactly this much, even if a busy machine makes it take
+longer.
+"""
+STATUS_AGE_S_MAX = 3.0
+"""A node counts as responsive only if its latest status is at most this old.
+
+A hung node delays each poll of all nodes by a second, so even a healthy node's status may be over two seconds old.
 """
 GIVE_UP_FACTOR = 2
 """After this multiple of the liveness time limit, a fault is healed without having been checked."""
@@ -53,10 +57,9 @@ _RELEASED_FAULTS = {
 
 
 def in_released_wording(sentence: str) -> str:
-    """Convert an episode's message about a liveness violation to the wording of ``Liveness``, which older releases
-    used.
+    """Rewrite the message of an episode's liveness violation in the wording that older releases used (``Liveness``).
 
-    Other messages are returned unchanged.
+    Users' files of known violations may match on that wording. Other messages are returned unchanged.
     """
     match = _OF_EPISODE.fullmatch(sentence)
     if match is None:
@@ -71,7 +74,10 @@ def _complaint(stalled: str, bound_s: float, faulty: str, fault: str) -> str:
 
 
 class Liveness(SideClient):
-    """Prolongs and checks the faults that have the parameter ``UNTIL_SERVED``. They must not overlap."""
+    """Keeps each fault that has the parameter ``UNTIL_SERVED`` in place until the healthy nodes have served requests.
+
+    It is a violation if they do not serve in time. Such faults must not overlap each other.
+    """
 
     def __init__(self, experiment: Experiment) -> None:
         self._experiment = experiment
@@ -114,7 +120,10 @@ class Liveness(SideClient):
         return [Check(name=NAME, validity=Validity.VALID, detail={"faults": self._tolerated})]
 
     async def _wait(self, healthy: Sequence[str], served: set[str]) -> bool:
-        """Wait until enough nodes have served, or the time is up. Return whether the bound was exceeded."""
+        """Wait until enough of the ``healthy`` nodes have served requests. Return True if they exceeded the time limit.
+
+        The result is also False if the wait was given up because the nodes were unresponsive.
+        """
         clock = self._experiment.clock
         give_up_s = clock() + self.prolongs_s_max
         counted_s = 0.0

@@ -1,4 +1,7 @@
-"""Works out which clusters, workloads and faults a series may have, from the options, the system and the machine."""
+"""Determines the cluster sizes, workloads and faults that a series of chaos runs may use.
+
+They depend on the options, on the system under test, and on what this machine can inject.
+"""
 
 from __future__ import annotations
 
@@ -25,16 +28,19 @@ from dkv_harness.systems.supervised.adapted import CLOCKS
 T = TypeVar("T")
 
 ROUGH = "rough"
-"""The value in ``--faults`` that enables *rough callers*, clients that speak plain HTTP and break connections off.
+"""The word in ``--faults`` that enables *rough callers*: clients that use plain HTTP and abort their connections.
 
-They are active during the whole run, so they are not one of the kinds of fault.
+It is not a kind of fault like the other words, because these clients are active during the whole run.
 """
 NO_MAJORITIES = "the adapter does not set `elects_by_majority = True`"
 NODES = (3, 4, 5)
 """The cluster sizes that ``--budget`` uses. No kind of fault needs more than five nodes."""
 GROUPS = (1, 2, 3, 4)
 REPLICAS = 3
-"""The minimum number of replicas with which a group survives a fault. With four nodes, a replica can still move."""
+"""The number of replicas per Raft group in sharded runs, which is the fewest with which a group survives a fault.
+
+With this number, a cluster of four nodes still has a node to which a replica can move.
+"""
 
 
 def words_of(faults: str) -> list[str]:
@@ -88,9 +94,9 @@ def _of_any_run(means: Means, faults: str | None, sizes: Sequence[Size]) -> set[
 
 
 def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None) -> tuple[Offer, Scope]:
-    """Return the choices among which the runs of ``--budget`` may vary, and what they may test. Raises UsageError.
+    """Return the choices from which ``--budget`` picks each run's configuration, and what the runs can test overall.
 
-    In ``options``, an option that was not given is None.
+    In ``options``, an option that was not given is None. Raises UsageError.
     """
     faults = options["faults"]
     sizes = _accepted(_sizes(options, means.adapter), lambda size: kinds_for(means, faults, size, 0))
@@ -146,7 +152,7 @@ def episode_kinds(options: Mapping[str, Any], means: Means, size: Size) -> tuple
 
 
 def with_only_episodes(scope: Scope, kinds: Collection[str], workload: str) -> Scope:
-    """Return the scope of a series whose runs all have episodes with these kinds."""
+    """Return what a series of runs can test if every run consists of episodes with these ``kinds`` of fault."""
     return Scope(
         kinds=kinds,
         workloads=[workload],

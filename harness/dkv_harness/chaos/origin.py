@@ -1,8 +1,8 @@
 """Finds the working directory in which a recorded run can be repeated.
 
 A node command such as ``./my-raft`` and an adapter such as ``my_adapter:MyStore`` name files relative to the folder in
-which the run was started. The current folder is preferred if it has these files, so that a replay tries the program
-that the user is working on, which may be another checkout.
+which the run was started. If the current folder has these files too, it is preferred. A replay then tests the program
+that the user is working on, which may be in another checkout.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ PROJECT_FILES = ("Cargo.toml", "go.mod", "package.json", "pyproject.toml", "pom.
 def relative_names(system: str, node_command: str | None) -> set[str]:
     """Return the relative paths that the adapter's name and the node command may refer to.
 
-    Paths of Python packages end in a slash. The result is only a set of candidates: most are ordinary words of the
-    command, and no such file exists.
+    These are only guesses: most are ordinary words of the command that name no file. Paths of Python packages end in a
+    slash.
     """
     words = re.findall(r"""[^\s'"=;&|]+""", node_command or "")
     modules = re.findall(r"\s-m\s*([\w.]+)", node_command or "") + re.findall(r"^([\w.]+):", system)
@@ -30,11 +30,14 @@ def relative_names(system: str, node_command: str | None) -> set[str]:
 
 
 def folder_for(names: Collection[str], here: Path, started_in: str | None, run: Path) -> Path:
-    """Return the folder in which most of ``names`` exist: ``here``, ``started_in``, or a folder above the run.
+    """Return the folder from which to repeat a recorded ``run``: the one that contains the most of the paths ``names``.
 
-    On a tie the earlier one wins. The folders above the run cover a project that was moved with its runs, and runs that
-    did not record where they were started. A world-writable folder such as /tmp is not taken for a project. If no
-    folder has any of the names, ``PROJECT_FILES`` decides between ``here`` and ``started_in``.
+    The candidates are ``here``, ``started_in`` (the run's original working directory), and the ancestors of the run's
+    directory. On a tie the earlier one wins. The ancestors help if a project was moved together with its runs, or if
+    the run did not record its working directory. A world-writable ancestor such as /tmp is skipped.
+
+    If no candidate has any of the paths, the choice between ``here`` and ``started_in`` is made by which has more of
+    the ``PROJECT_FILES``.
     """
     known = [here, *([Path(started_in)] if started_in else [])]
     above = [folder for folder in run.resolve().parents if not folder.stat().st_mode & stat.S_IWOTH]

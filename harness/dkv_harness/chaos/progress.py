@@ -68,7 +68,8 @@ def _judged(progress: Progress) -> str:
 def watching(*, as_json: bool) -> Iterator[Watch]:
     """Yield a function that shows the progress on stderr. With ``as_json`` it shows nothing.
 
-    Meanwhile dkv's clients do not warn of outages, which the run itself causes and records.
+    During the ``with`` block, the log of dkv's client library is disabled. It would warn of outages that the run itself
+    causes and records.
     """
     logger = logging.getLogger("dkv.client")
     was_disabled, logger.disabled = logger.disabled, True

@@ -28,9 +28,10 @@ class Renewals(SideClient):
     count: int = 0
 
     async def run(self, context: RunContext) -> None:
-        """Renew at even intervals.
+        """Renew the certificates at even intervals.
 
-        The last renewal comes after all faults, so that no restart can hide a node's failure to reload its certificate.
+        The last renewal comes after all faults. Otherwise a restart could load the new certificate, and hide that the
+        running node failed to reload it.
         """
         times = max(2, round(self.plan.duration_s / EVERY_S))
         for number in range(1, times + 1):

@@ -44,7 +44,7 @@ def until_violation(execute: Callable[[Path], Verdict], out: Path, tries_max: in
 
 
 def _set_aside(path: Path, verdict: Verdict) -> None:
-    """Write a try's reports. If it was valid, delete the nodes' data, which may take hundreds of megabytes."""
+    """Write the reports of one try. If it passed, delete the nodes' data, which may take hundreds of megabytes."""
     reports.write(path)
     if verdict.validity is Validity.VALID:
         shutil.rmtree(path / CLUSTER)

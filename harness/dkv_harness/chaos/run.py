@@ -1,8 +1,8 @@
 """``Run`` is the experiment of ``dkv-harness chaos``: clients execute a plan while the ``Nemesis`` injects its faults.
 
-After the last fault comes the final phase (``dkv_harness.experiment.final_phase``), then the last checks of the
-``side_clients``, then the verdict. Unless ``keep_going`` is set, a violation ends the run at once: every
-process is paused ("frozen"), so that the data stay as they were.
+After the last fault comes the final phase (``dkv_harness.experiment.final_phase``). Then the ``side_clients``, which
+make extra checks beside the workload, finish their checks, and the verdict is given. Unless ``keep_going`` is set, a
+violation ends the run at once. Every process is then paused ("frozen"), so that its data is preserved for inspection.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from dkv_harness.workloads.node_reads import LastWrite
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
 READ_S = 5.0
-"""The timeout of the run's own reads before the plan."""
+"""The timeout of the reads that the run makes during its preparation, before the plan starts."""
 NODE_READ_S = 1.0
 """The timeout of the reads that are sent to every node throughout the run."""
 STRAGGLERS_S = 10.0
@@ -62,7 +62,8 @@ class TimeoutAfterRecovery(TimeoutError):
 class Progress:
     """The current state of a run, for the progress display.
 
-    ``recorded`` counts the events of the history, and ``judged`` those that the online checker has checked.
+    ``recorded`` is the number of events in the history so far. ``judged`` is how many of them have already been checked
+    for linearizability.
     """
 
     phase: str
@@ -207,7 +208,10 @@ class Run:
         return checks.worked(experiment.events, self._succeeded(), asked)
 
     def _succeeded(self) -> int:
-        """Count the successes of the plan's clients and episodes, without the reads that go to every node."""
+        """Count the successful operations of the plan's clients and episodes.
+
+        The extra reads that the run sends to every node are not counted.
+        """
         return self._clients.punctuality.succeeded + (self._episodes.requests.succeeded if self._episodes else 0)
 
     async def _wait_cancelled(self) -> None:

@@ -55,9 +55,12 @@ class Series:
     attempts: Iterable[Attempt]
     coverage: Coverage
     place: Callable[[Sequence[Row]], str]
-    """A function that returns the progress prefix for the newest row's output line, given all rows so far."""
+    """A function that takes the results so far, and returns the progress prefix for the newest result's output line."""
     planned: int | None = None
-    """The number of seeds to run. It is None for ``--budget``, which also ends at its first new violation."""
+    """The number of seeds to run, or None for ``--budget``.
+
+    A ``--budget`` series runs until its time is up, or until it finds a new violation.
+    """
     seed: int | None = None
     """The seed from which ``--budget`` derives its runs' seeds, or None for another kind of series."""
     spending: Callable[[], str] | None = None
@@ -155,9 +158,10 @@ class _Summary:
         return f"{place}  {row.result:<7} {row.ok:>7} ok {row.faults:>3} faults  {words}".rstrip()
 
     def text(self) -> str:
-        """Return the terminal summary: the totals, and then the worst failure or, without one, what was not tested.
+        """Return the summary for the terminal: the totals, followed by the worst failure.
 
-        The file ``SUMMARY`` has the details.
+        If nothing failed, the totals are followed by a list of what was not tested. The file ``SUMMARY`` has the
+        details.
         """
         totals = ["", *self._totals()]
         path = f"  {self._out / SUMMARY}"
@@ -201,7 +205,10 @@ class _Summary:
 
 
 def episodes_text(verdict: Verdict, interruptions: Collection[tuple[str, str]]) -> str:
-    """Return the steps that led to a single run's violation, or else what its episodes have covered."""
+    """Return the report on a single run's episodes.
+
+    If the run has a violation, it lists the steps that led there. Otherwise it says what the episodes have tested.
+    """
     if lines := steps(verdict):
         return "\n".join(["", *map(clean, lines), ""])
     coverage = Coverage(Scope(interruptions=interruptions), covered_by(verdict))
@@ -209,7 +216,7 @@ def episodes_text(verdict: Verdict, interruptions: Collection[tuple[str, str]]) 
 
 
 def _untested_line(category: str, names: Sequence[str]) -> str:
-    """Return one line, with as many of the names as fit."""
+    """Return one line that lists the untested items of a category, with as many of the ``names`` as fit."""
     start = f"Untested {category} ({len(names)}): "
     return start + textwrap.shorten(", ".join(names), WIDTH - len(start), placeholder=" …", break_on_hyphens=False)
 

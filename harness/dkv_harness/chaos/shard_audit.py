@@ -1,9 +1,11 @@
 """Extra checks for a sharded run: polls the nodes' slot tables, and verifies marker keys spread over all slots.
 
-Keys are hashed into slots, and the table assigns each slot to a Raft group. A workload uses only a few slots at a time,
-and retries a write only within its timeout. So an extra client writes a new key (a *marker*) many times a second, each
-under an idempotency id and some with a time to live. When a marker's slot has moved, the client reads the key and
-repeats the write, which must not be applied again. It also sends transactions under one id to two nodes at once.
+Keys are hashed into slots, and the table assigns each slot to a Raft group. The main workload covers moves of slots
+poorly: it uses only a few slots at a time, and retries a write only within its timeout.
+
+So an extra client writes many new keys (*markers*) per second. Each write has an idempotency id, and some have a time
+to live. When a marker's slot has moved, the client reads the key, and repeats the write, which must not be applied
+again. The client also sends the same transaction, with one id, to two nodes at once.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ TTL_S = 3.0
 It is long enough for the slots of some of these keys to move before the keys expire.
 """
 REMEMBERED_S = 60.0
-"""The write of a marker key is sent again only within this time, while its idempotency id is surely remembered.
+"""A marker key's write is repeated only within this time, in which dkv surely still remembers its idempotency id.
 
 dkv remembers idempotency ids for ten minutes by its own clock, but faults can make that clock run faster.
 """
@@ -48,15 +50,16 @@ The number is limited because all of them are read at the end.
 """
 BATCH = 100
 END_S = 20.0
-"""The time allowed at the end for reading all markers, and for the last time to live to run out."""
+"""The time allowed at the end of a run for reading all marker keys, and for the last of them to expire."""
 
 
 @dataclass(slots=True)
 class Marker:
-    """A key that is written once, with its own name as value and as idempotency id.
+    """A test key that is written once. Its name also serves as its value and as the write's idempotency id.
 
-    ``has_ttl`` means that it has a time to live. ``epoch`` is the number of its slot's last move, as of when the key
-    was written or last checked. A different epoch later means that the slot has moved.
+    ``has_ttl`` is true if the key has a time to live. ``epoch`` is the number of the last move of the key's slot (hash
+    class) between Raft groups, as of when the key was written or last checked. If that number changes, the key has
+    moved.
     """
 
     key: str
@@ -75,7 +78,10 @@ class Marker:
         return f"{self.key} (slot {slot_of(self.key)}), set at revision {self.revision} at {self.written_s:.2f} s,"
 
     def read(self, value: object, revision: int) -> str:
-        """Check the answer to a get of this key, and note if the key is gone. Returns what is wrong, or ""."""
+        """Check the result of reading this key, and return a description of the problem, or "" if there is none.
+
+        If the key is missing, ``is_gone`` is set.
+        """
         if value is None:
             self.is_gone = True
             return "" if self.has_ttl else f"{self.title} is gone"
@@ -86,7 +92,9 @@ class Marker:
         return ""
 
     def repeated(self, revision: int) -> str:
-        """Check the answer to a repetition of this key's write. Returns what is wrong, or ""."""
+        """Check that repeating this key's write returned the original revision. Return the problem's description, or
+        "".
+        """
         if revision == self.revision:
             return ""
         return f"{self.title} was sent again under the same idempotency id and got revision {revision}"
@@ -104,10 +112,10 @@ class ShardAudit(SideClient):
     clock: Callable[[], float]
     end_s: float
     has_markers: bool = True
-    """Whether marker keys are written.
+    """Whether marker keys are written to check that keys survive moves between Raft groups.
 
-    They are not needed in a run with *owners* (clients that are each the only writer of a prefix), which check the same
-    and more.
+    They are not needed in a run with *owners*, clients that are each the only writer of a prefix. Those make the same
+    checks and more.
     """
     _epochs: Epochs = field(default_factory=Epochs)
     _markers: list[Marker] = field(default_factory=list)
@@ -179,10 +187,11 @@ class ShardAudit(SideClient):
                 del self._markers[:-KEYS_MAX]
 
     async def _hedge(self) -> None:
-        """Keep sending a transaction to two nodes at once under one id, and check that both report the same revision.
+        """Repeatedly send the same transaction to two nodes at once, and check that it is applied only once.
 
-        The transaction sets one key and reads another. The two attempts do not conflict in the group of the key that is
-        only read, so only the idempotency id can prevent both from being applied.
+        Both attempts have the same idempotency id, and must report the same revision. The transaction sets one key and
+        reads another. In the Raft group of the key that is only read, the attempts do not block each other, so only the
+        idempotency id can prevent both from being applied.
         """
         for number in itertools.count():
             await asyncio.sleep(HEDGE_S)

@@ -1,8 +1,10 @@
 """``Shrinker`` searches for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
 
-Real processes do not repeat themselves exactly, so every plan is run several times, and its result is "failed k of n".
-Invariants: the plan that is returned failed at least as often as each plan that was kept before it, and no run begins
-that is not expected to end in time.
+Real processes do not behave the same way each time, so every plan is run several times, and its result is "failed k of
+n".
+
+Invariants: the returned plan failed at least as often as every plan that was accepted before it. A run is started only
+if it is expected to end within the time limit.
 """
 
 from __future__ import annotations
@@ -21,17 +23,20 @@ from dkv_harness.faults.plan.plan import Pair
 from dkv_harness.faults.plan.steps import Step
 
 MARGIN_S = 1.5
-"""How long a truncated plan continues after the violation, which may come a little later in a rerun."""
+"""When a plan is truncated at a violation, it is kept this much longer, since a rerun may fail a little later."""
 SHORTEST_S = 0.2
 WHOLE = 5
-"""The original plan may be run up to this multiple of ``reruns`` times, until it fails once.
+"""The original plan is run up to this many times ``reruns`` in order to reproduce its failure once.
 
-It gets more runs than a smaller candidate, because nothing can be shrunk unless it fails again.
+It gets more runs than a smaller candidate, because shrinking cannot start without a reproduced failure.
 """
 ROUNDS_MAX = 3
 """The maximum number of times that a fault's duration, or the number of clients, is halved."""
 CONFIRMATIONS = 3
-"""The number of extra runs of the best plan. Among many candidates, one may have failed its few runs by mere chance."""
+"""The number of extra runs that confirm the best plan.
+
+Among many candidate plans, one may have failed in its few runs by mere chance.
+"""
 CONFIRMING_SHARE_MAX = 1 / 3
 """The maximum fraction of the time limit that is reserved for the CONFIRMATIONS extra runs of the best plan."""
 
@@ -80,7 +85,7 @@ class Shrinker:
     now: Callable[[], float] = time.monotonic
     trials: int = field(default=0, init=False)
     kept: list[Candidate] = field(default_factory=list, init=False)
-    """The first plan that failed again, followed by each smaller one that replaced it."""
+    """The plans accepted so far: the first that reproduced the failure, and then each smaller one that replaced it."""
     _end_s: float = field(default=math.inf, init=False)
     _overhead_s: float = field(default=0.0, init=False)
     """How much longer than its plan the last run took, for the start of the nodes and the final checks."""
@@ -134,7 +139,8 @@ class Shrinker:
     def _fail_again(self, pair: Pair, cut: Candidate | None) -> None:
         """Reproduce the failure, and choose the plan from which shrinking starts.
 
-        That is ``cut``, a part of the plan, if it fails in every run. Otherwise it is the whole plan.
+        ``cut`` is an optional shortened version of the plan. It is tried first, and is chosen if it fails in every run.
+        Otherwise the whole plan is run too.
         """
         if cut is not None:
             while cut.runs < self.reruns and cut.runs == len(cut.failures) and self._run(cut):
@@ -194,10 +200,10 @@ class Shrinker:
             best.is_confirmed = True
 
     def _until_violation(self) -> None:
-        """Try to end the plan soon after the latest violation seen.
+        """Try a plan that ends soon after the latest violation that was seen.
 
-        What follows a violation cannot have caused it. The shorter plan must still be tried, because in a rerun the
-        violation may come later, after the new end.
+        Anything after a violation cannot have caused it. The shorter plan still has to be run, because the violation
+        may come later in a rerun, after the plan's new end.
         """
         end_s = milli(max(failure.at_s for failure in self.kept[-1].failures) + MARGIN_S)
         if end_s < self._pair[0].duration_s - SHORTEST_S:

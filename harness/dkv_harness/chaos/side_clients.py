@@ -33,10 +33,11 @@ from dkv_harness.workloads.watchers import Watchers
 
 
 def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> list[SideClient]:
-    """Return the *side clients*, which run extra checks beside the workload, once the experiment's system has started.
+    """Return a run's *side clients*, which make extra checks beside the workload. Call this after the system has
+    started.
 
-    Each phase of a run calls them in this order. The background load (``flood``) is last, so that the others prepare on
-    an idle cluster.
+    Each phase of the run calls them in the returned order. The background load (``flood``) is last, so that the others
+    can prepare on an idle cluster.
     """
     target = experiment.target
     plan = experiment.plan
@@ -96,7 +97,9 @@ def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -
 
 
 class LeaseAudit(SideClient):
-    """Checks the leases that the clients of the lock workload were granted, except while a clock was wrong."""
+    """Checks that the leases granted to the lock workload's clients never overlap, except while a node's clock was
+    wrong.
+    """
 
     def __init__(self, leases: Leases, experiment: Experiment) -> None:
         self._leases = leases
@@ -109,9 +112,9 @@ class LeaseAudit(SideClient):
 
 
 def _owners(experiment: Experiment) -> Owners:
-    """Create the *owners*, clients that are each the only writer of a prefix.
+    """Create the *owners*: clients that are each the only writer of a prefix, and so know what it must contain.
 
-    Half of the moves of busy slots are aimed at the keys of these clients.
+    This also adjusts the faults that move busy slots between Raft groups, so that half of them move the owners' keys.
     """
     target = experiment.target
     plan = experiment.plan

@@ -83,12 +83,14 @@ WORDS = {
 
 
 class Row(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One seed's line in seeds.jsonl.
+    """The result of one seed, which is one line in seeds.jsonl.
 
-    ``found_s`` is when the violation was found, counted from the start of the load. ``ok`` is the number of operations
-    that succeeded. ``assumptions`` lists the run's assumptions that did not hold. ``kept`` is true if the verdict was
-    reused from an earlier command. With ``--budget``, ``varied`` says how the run differs from the others, and
-    ``folder`` names its directory. ``elapsed_s`` is how long its load ran, or 0 if that is unknown.
+    - ``found_s``: when the violation was found, counted from the start of the load.
+    - ``ok``: the number of operations that succeeded.
+    - ``assumptions``: the run's assumptions that did not hold.
+    - ``kept``: whether the verdict was reused from an earlier command.
+    - ``varied``, ``folder``: with ``--budget``, how the run differs from the others, and its directory.
+    - ``elapsed_s``: how long the run's load lasted, or 0 if that is unknown.
     """
 
     seed: int
@@ -184,9 +186,10 @@ def markdown(rows: Sequence[Row], sentences: Sequence[str], coverage: Coverage) 
 
 
 def _why(row: Row) -> str:
-    """Return the message that explains a row's result.
+    """Return the message that explains a seed's result.
 
-    With ``--budget`` it also names the run's folder, since the folder named after the seed may hold only a first try.
+    With ``--budget`` it also names the run's folder. An undecided run is retried in a second folder, so the folder
+    cannot be guessed from the seed.
     """
     return f"{row.sentence} (in {row.folder}: {row.varied})" if row.folder else row.sentence
 
@@ -198,9 +201,9 @@ def _escaped(text: str) -> str:
 def junit(rows: Sequence[Row], reports: Mapping[int, str], dropped: Mapping[int, str]) -> str:
     """Render JUnit XML with a test case for each seed.
 
-    A known violation is marked as skipped, as pytest reports an expected failure. ``reports`` holds the report.txt of
-    the seeds that were not valid, which a CI system shows with the failure. The ``dropped`` seeds of ``Coverage`` are
-    skipped too.
+    A known violation is marked as skipped, which is how pytest reports an expected failure. ``reports`` has the
+    report.txt of each seed that did not pass, for a CI system to show with the failure. ``dropped`` has the seeds that
+    were started but have no result, with the reason. They are marked as skipped too.
     """
     tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
     suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows) + len(dropped)))

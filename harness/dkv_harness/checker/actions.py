@@ -85,15 +85,15 @@ Step = Callable[[Any, Any], Any]
 class Model:
     """The sequential specification of a data type, such as a register or a list.
 
-    Most models translate operations into actions. ``translate`` has a function for each operation name (``f``), and
-    ``step`` computes the state after a STEPS action. ``precedes(a, b)`` returns whether steps may lead from state a to
-    state b. It is set only if the model's state *grows*, which means that no sequence of steps leads back to an earlier
-    state.
+    Most models translate operations into actions (see ``Kind``). ``translate`` has a function for each operation name,
+    and ``step`` computes the state after a STEPS action, such as an append. A model with a ``machine`` uses no actions,
+    because that ``Machine`` checks the operations directly.
 
-    A model with a ``machine`` has no actions, because the ``Machine`` judges the operations themselves.
+    ``precedes(a, b)`` returns whether STEPS actions may lead from state a to state b. It is set only if the model's
+    state *grows*, which means that no sequence of steps leads back to an earlier state.
 
     A key's first state is its entry in ``initials``, or else ``initial``. ``is_whole(operations)`` returns whether all
-    keys of a history form one object, and must therefore be judged together.
+    keys of a history form one object, and must therefore be checked together.
     """
 
     name: str
@@ -106,7 +106,10 @@ class Model:
     initials: Mapping[str, Any] = field(default_factory=dict)
 
     def initial_of(self, key: Any) -> Any:
-        """Return the initial value of a key. In ``initials``, the name x also stands for EDN's keyword :x."""
+        """Return the initial value of a key.
+
+        An entry "x" in ``initials`` also matches the key :x, a keyword in Jepsen's EDN format.
+        """
         return self.initials.get(str(key), self.initials.get(str(key).removeprefix(":"), self.initial))
 
     def at(self, key: str | None) -> Model:
@@ -134,7 +137,7 @@ class Model:
 
 
 def value_of(value: Any) -> Any:
-    """Convert a value into a state: one that is hashable, and in which True differs from 1."""
+    """Convert a value into a model's state. The result is hashable and, unlike in Python, True does not equal 1."""
     if value is None or type(value) is str or type(value) is int:
         return value
     if isinstance(value, bool):

@@ -20,9 +20,10 @@ from dkv_harness.checker.verdicts import Outcome
 SOLO_STEPS = 20_000
 """How many steps the breadth-first ``Search`` runs alone before ``DepthFirst`` starts too. They take some 50 ms."""
 SOLO_WIDTH_MAX = 5_000
-"""The maximum number of configurations (search states) that ``Search`` holds before ``DepthFirst`` starts too.
+"""The breadth-first ``Search`` runs alone until it holds this many search states. Then ``DepthFirst`` starts too.
 
-Without this limit, processing a single completion could create hundreds of thousands of them, which takes seconds.
+A limit on steps is not enough. The completion of a single operation could create hundreds of thousands of search
+states, which takes seconds.
 """
 SLICE_STEPS = 5_000
 
@@ -40,9 +41,10 @@ def decide(model: Model, actions: Sequence[Action]) -> bool | None:
 
 
 def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | None = None) -> Searches | Serial:
-    """Return a new search for a key that ``decide`` could not decide.
+    """Return a new search for a linearization of a key's ``actions``, for when ``decide`` has no answer.
 
-    ``initial`` has the configurations from which the actions start. None means the beginning of the history.
+    ``initial`` has the search states from which to start, if the earlier part of the history was already checked. None
+    means the beginning of the history.
     """
     if is_transactional(model):
         return Serial(actions, model.initial, initials=model.initials)
@@ -52,8 +54,8 @@ def search(model: Model, actions: Sequence[Action], initial: Iterable[Start] | N
 class Searches:
     """Runs the breadth-first ``Search`` and ``DepthFirst`` as one search, until either decides the key.
 
-    ``Search`` runs first, because it decides most keys at once, whatever the verdict. If it takes long or holds many
-    configurations, the two alternate.
+    ``Search`` runs first, because it quickly decides most keys, linearizable or not. If it takes long or holds many
+    search states, the two searches alternate.
     """
 
     def __init__(self, problem: Problem) -> None:

@@ -1,7 +1,8 @@
 """The bank model: transfers between accounts, and reads of all balances.
 
-Jepsen's bank test requires that every read has the same total and no negative balance. Here the transfers must also
-explain each read. If the initial balances were not given, they are derived from the read that the search orders first.
+Jepsen's bank test requires that every read has the same total and no negative balance. This model also requires an
+order of the transfers that produces the balances of each read. If the initial balances were not given, they are derived
+from the first read in that order.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ from dkv_harness.history.operations import HistoryError, Operation
 class _Balances(NamedTuple):
     """The bank's state in the search: one balance for each account.
 
-    If no initial balances were given, they are unknown until the first read. Until then ``balances`` holds each
-    account's net change since the beginning, and ``lows`` the minimum that this change has reached, which shows later
-    whether the account was overdrawn. Otherwise ``lows`` is None.
+    If no initial balances were given, the balances are unknown until the first read. Until then, ``balances`` holds
+    each account's net change since the beginning, and ``lows`` holds the lowest value that this change has had. The
+    first read reveals the initial balances, and ``lows`` then shows whether an account was overdrawn. Once the balances
+    are known, ``lows`` is None.
     """
 
     balances: tuple[int, ...]
@@ -45,7 +47,9 @@ class Bank(Machine):
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
     def wrong_total(self) -> Finding | None:
-        """Find a read whose balances have a wrong total. Such a read shows no state that the bank ever had."""
+        """Find a read whose balances do not add up to the bank's total. No order of the transfers can explain such a
+        read.
+        """
         first = [] if self.model.initials else list(self._reads)[:1]
         total = sum((self._reads[first[0]] if first else self.model.initials).values())
         for read, balances in self._reads.items():

@@ -1,14 +1,16 @@
 """The checker's entry points: ``check`` for a whole history, and ``Checker`` for one that is still growing.
 
-Keys are judged one by one. A run calls ``Checker.feed`` for each event, and ``Checker.verdict`` now and then. Every
-prefix of a linearizable history is linearizable, if its open operations count as having an unknown outcome. So a key
-that was found invalid stays invalid.
+Each key is checked separately. A run calls ``Checker.feed`` for each event, and ``Checker.verdict`` now and then. Every
+prefix of a linearizable history is linearizable, if its unfinished operations count as having an unknown outcome. So a
+key that was found invalid stays invalid.
 
-A verdict judges only the keys that were touched since the last verdict, and only their operations after the last *cut*.
-A cut is a past moment such that every operation invoked before it has completed by now. Later searches start from the
-configurations that are possible at the cut. (A configuration is a state, with the open operations that have already
-taken effect.) The search that computes them keeps all states distinct, even those that no operation has read so far,
-because a later operation may read any of them.
+Verdicts are incremental. A verdict checks only the keys that were used since the last one, and only their operations
+after the last *cut*. A cut is a past moment such that every operation invoked before it has completed by now. The
+checker saves the *configurations* that are possible at the cut, and later searches start from them. A configuration is
+a state of the key, together with the unfinished operations that have already taken effect.
+
+The search that computes a cut must not merge the states that no operation has read so far, as other searches do. A
+later operation may still read any of them.
 """
 
 from __future__ import annotations
@@ -40,9 +42,10 @@ GROWTH = 4
 
 
 class KeyJudge:
-    """Judges one key: by a quick algorithm if one applies, else by a search.
+    """Checks one key's operations for linearizability: by a fast algorithm if one applies, and otherwise by a search.
 
-    ``initial`` has the configurations from which ``operations`` start. None means the beginning of the history.
+    ``initial`` has the search states from which to start, if the earlier part of the history was already checked. None
+    means the beginning of the history.
     """
 
     def __init__(
@@ -123,15 +126,15 @@ def judge(model: Model, keys: Mapping[str | None, Sequence[Operation]], steps_ma
 
 
 CUT_AFTER = 128
-"""The number of new operations on a key after which the checker tries to make another *cut*.
+"""The checker tries to save its progress on a key after this many new operations on that key.
 
-A cut is a point in the history from which later searches can resume. Each cut costs a search.
+The saved point in the history is called a *cut*, and later searches resume from it. Computing a cut costs a search.
 """
 CUT_STEPS = 30_000
 CUT_STATES_MAX = 100
-"""The maximum number of configurations (search states) at a *cut*, a point from which later searches resume.
+"""The checker saves its progress at a point in the history (a *cut*) only if it has at most this many search states.
 
-With more, the cut would cost every later verdict more than it saves.
+Every later search has to start from all these states. With more of them, that would cost more than the cut saves.
 """
 
 
@@ -140,9 +143,9 @@ class _KeyState:
     """What the checker keeps of one key between verdicts.
 
     A *cut* is a point in the history from which later searches resume. ``recent`` has the operations since the last
-    cut, and ``start`` the configurations (search states) at that cut. ``touched`` is whether the next verdict must
-    judge the key again. ``searched`` is whether the key needed a search, because no fast algorithm applies. Only then
-    is a cut tried, when ``recent`` has grown to ``next_cut_at`` operations.
+    cut, and ``start`` has the search states at that cut. ``touched`` is true if the next verdict must check the key
+    again. ``searched`` is true if the key needed a search, because no fast algorithm applies. For such a key, a new cut
+    is tried when ``recent`` has grown to ``next_cut_at`` operations.
     """
 
     key: str | None
@@ -232,10 +235,10 @@ class Checker:
 
 
 def _cut(model: Model, key: _KeyState, cut_after: int) -> None:
-    """Try to advance the key's *cut*, the point from which searches resume, to the start of its oldest open operation.
+    """Try to save the checker's progress on a key, up to the invocation of its oldest unfinished operation.
 
-    The cut is made only if a short search finds few configurations (search states) there. Otherwise the next attempt
-    waits until the key has twice as many recent operations.
+    Later searches then resume from that point (the *cut*). The cut is made only if a short search reaches it with few
+    search states. Otherwise the next attempt waits until the key has twice as many operations since the previous cut.
     """
     if len(key.recent) < key.next_cut_at:
         return

@@ -1,7 +1,8 @@
-"""Checks the answers of key counts, folder listings and waits against invariants, without searching for an order.
+"""Checks the answers to key counts, folder listings and waits for a key, without searching for a linearization.
 
-Some answers must always be the same. The others show the *step*: how many transactions of a numbered series have taken
-effect. No answer may show an earlier step than was known when its request began, or a step that was never sent.
+A client applies a numbered series of transactions. Some answers must be the same after every transaction. The other
+answers reveal the *step*, the number of transactions that have taken effect. Such an answer must not show a step below
+the one that was known when its request began, or a step that has not been sent yet.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from dkv_harness.history.records import Check, Validity
 NAME = "counts, lists and waits"
 KINDS = ("transaction", "get", "count", "list", "wait")
 SHOWN_OPERATIONS = 6
-"""How many of the last answers a violation's report shows, and how many events of the numbered transactions."""
+"""A violation's report shows this many of the last answers, and as many events of the numbered transactions."""
 
 
 class Answers:
@@ -32,7 +33,9 @@ class Answers:
         self._reads: deque[tuple[float, str]] = deque(maxlen=SHOWN_OPERATIONS)
 
     def begin_step(self) -> int:
-        """Return the number of the transaction to send next. One whose outcome is unknown is sent again."""
+        """Return the number of the next transaction to send. If the last one's outcome is unknown, its number is
+        repeated.
+        """
         self._sent_step = self.known_step + 1
         self._record("transaction", f"{self._sent_step} is sent")
         return self._sent_step

@@ -27,14 +27,15 @@ from dkv_harness.history.operations import HistoryError
 STARTS_MAX = 50
 """How many graph nodes are tried as the start of a cycle. The shortest cycle that is found is reported."""
 Step = tuple[int, int, list[Any]]
-"""One step of a cycle: from a transaction to the next, with the labels of the edges between them."""
+"""One step of a dependency cycle: (a transaction, the next transaction, the labels of the edges between them)."""
 
 
 class Graph:
-    """A directed graph in which a short cycle can be found quickly.
+    """A directed graph of transactions, in which a short cycle can be found quickly.
 
-    The nodes 0 to ``members`` - 1 are the transactions. Any further nodes are auxiliary. They reduce the number of
-    edges where many nodes precede many others, and do not count towards the length of a cycle.
+    The nodes 0 to ``members`` - 1 are the transactions. Any further nodes are auxiliary. If m nodes all precede n
+    others, one auxiliary node between them needs m + n edges instead of m × n. Auxiliary nodes do not count towards the
+    length of a cycle.
     """
 
     def __init__(self, members: int) -> None:
@@ -187,11 +188,11 @@ def contradiction(actions: Sequence[Action]) -> Contradiction | None:
 
 
 class _Lists:
-    """What the transactions appended to each list, and what they read of it.
+    """What the transactions appended to each list, and what they read from it.
 
-    ``by`` maps a key and an element to the transaction that appended it. ``longest`` has the longest list that was read
-    of each key. ``reads`` maps a key and a transaction to the length of the list that the transaction read, not
-    counting its own appends.
+    ``by[key][element]`` is the transaction that appended the element. ``longest[key]`` is the longest list that any
+    transaction read. ``reads[key][transaction]`` is the length of the list that this transaction read, not counting its
+    own appends.
     """
 
     def __init__(self, actions: Sequence[Action]) -> None:
@@ -290,7 +291,7 @@ def _add_real_time_edges(graph: Graph, actions: Sequence[Action]) -> None:
 
 
 def _add_list_edges(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None:
-    """Add the edges that the list of one key reveals."""
+    """Add to ``graph`` the dependencies between transactions that follow from their reads and appends of one key."""
     elements = lists.longest.get(key, ())
     reads = lists.reads.get(key, {})
     makers = [by[element] for element in elements]
@@ -306,9 +307,10 @@ def _add_list_edges(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]
 
 
 def _add_unread_edges(graph: Graph, lists: _Lists, key: Any, makers: Sequence[int]) -> None:
-    """Add the edges that lead to appends which were never read.
+    """Add the dependency edges that lead to appends whose elements were never read.
 
-    Such an append follows the last append of the longest list that was read, and all transactions that read that list.
+    No read saw such an append. So it must come after the append of the last element in the longest list that was read,
+    and after every transaction that read that list.
     """
     seen = frozenset(lists.longest.get(key, ()))
     late = {index: value for value, index in lists.by[key].items() if value not in seen and lists.happened(index)}

@@ -1,8 +1,8 @@
-"""Finds the writes that may have produced the state that an action saw.
+"""Finds the writes that may have produced the state that an operation saw.
 
-When ``minimal`` shrinks a history, it keeps these writes together with the action. A violation late in a history is
-explained by a few of very many actions. So an action's dependencies are computed only on demand and, for a register,
-through an index.
+The module ``minimal`` needs this when it shrinks a history, because it must keep these writes together with the
+operation. Only a few operations of a long history are ever examined. So the writes are looked up on demand, and for a
+register through an index.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from dkv_harness.history.operations import NEVER
 
 
 class RegisterDependencies:
-    """The dependencies among the actions of a key whose changes replace its whole value. Actions are named by index."""
+    """Finds the writes on which an action depends, for a register, where each write replaces the whole value.
+
+    Actions are identified by their indices.
+    """
 
     def __init__(self, model: Model, actions: Sequence[Action]) -> None:
         self._actions = actions
@@ -34,13 +37,13 @@ class RegisterDependencies:
         self._latest_invocations = list(accumulate((operation.invoked for operation in known), max))
 
     def of(self, index: int) -> frozenset[int]:
-        """Return the changes that may have produced the state that the action at ``index`` found.
+        """Return the indices of the writes that may have produced the state that the action at ``index`` found.
 
-        If all of them were overwritten before the action began, return the last one, so that the explanation shows the
-        stale value.
+        If every write of that state was overwritten before the action began, the read was stale. The last of these
+        writes is then returned, so that the explanation shows where the value came from.
 
-        Some actions, such as a failed cas, require any state except a certain one. If no change fits such an action,
-        return the last change that produced the excluded state.
+        Some actions, such as a failed cas, require any state except a certain one. If no write can have produced
+        another state for such an action, the last write of the excluded state is returned.
         """
         action = self._actions[index]
         if action.kind is Kind.SETS:
@@ -63,9 +66,10 @@ class RegisterDependencies:
         return frozenset(other for _, other in by_return[-1:])
 
     def _overwritten_before(self, position: int) -> int:
-        """Return the latest invocation position of any write that had returned by ``position``, or -1 if there is none.
+        """Return a position such that every write that returned before it is certainly overwritten at ``position``.
 
-        That write has overwritten all writes that returned before it was invoked.
+        Positions are indexes of events in the history. The result is the latest invocation of any write that had
+        returned by ``position``, or -1 if there is none.
         """
         count = bisect_left(self._returns, position)
         return self._latest_invocations[count - 1] if count else -1
@@ -84,13 +88,17 @@ class RegisterDependencies:
 
 
 class _Spans:
-    """An index of the spans in which changes may have taken effect. Each is (start, end, the change's index)."""
+    """An index of the intervals of the history in which writes may have taken effect.
+
+    Each interval is (start, end, the write's index).
+    """
 
     def __init__(self, spans: Sequence[tuple[int, int, int]]) -> None:
         self._endless = sorted((start, index) for start, end, index in spans if end == NEVER)
-        """The spans that have no end, as (start, index).
+        """The intervals that have no end, as (start, index). They belong to writes that may take effect at any later
+        time.
 
-        They are stored separately, because a single one would make every lookup scan back to its start.
+        They are stored separately. Among the others, a single one would force every lookup to scan back to its start.
         """
         self._finite = sorted(span for span in spans if span[1] != NEVER)
         self._latest_ends = list(accumulate((end for _, end, _ in self._finite), max))
@@ -108,8 +116,8 @@ class _Spans:
 def _deadlines(model: Model, actions: Sequence[Action]) -> list[int]:
     """Return for each action the position in the history by which it must have taken effect, if it did at all.
 
-    Normally that is the action's own return. If only this action produces its value, and another action saw that value
-    and returned earlier, it is the first such return.
+    Normally that is the action's return. But a write of a unique value must also have taken effect by the time that the
+    first read of that value returns, which may be earlier.
     """
     seen: dict[object, int] = {}
     for action in actions:
@@ -131,7 +139,10 @@ class StepDependencies:
         self._actions = actions
 
     def of(self, index: int) -> frozenset[int]:
-        """Return the steps and overwrites that may be part of the state that this action saw. It scans all actions."""
+        """Return the indices of the updates that may have contributed to the state that the action at ``index`` saw.
+
+        These are appends, increments and overwrites. Each call scans all actions.
+        """
         observer = self._actions[index]
         if observer.kind is not Kind.SEES:
             return frozenset()

@@ -1,15 +1,15 @@
 """A depth-first search for a linearization of one key, with backtracking (Wing and Gong) and memoization (Lowe).
 
-The module ``search`` is breadth-first: it tracks all possible configurations (a state, and which unfinished operations
-have taken effect) at once. That proves a violation as readily as its absence. But operations of unknown outcome stay
-open for ever, and each subset of them that may have taken effect is another configuration. So many such operations
-overwhelm it. This search follows one order at a time. If a valid order exists, it is usually found after little
-backtracking.
+It complements the module ``search``, which is breadth-first and tracks all possible configurations at once. (A
+configuration is a state, plus the set of unfinished operations that have taken effect.) That search is equally fast for
+valid and invalid histories, but it cannot cope with many operations of unknown outcome. Those never finish, and each
+subset of them is another configuration. This search follows one order at a time. If a valid order exists, it is usually
+found after little backtracking.
 
-A *known* action is known to have succeeded, and its *deadline* is the position of its return in the history. A *change*
-is an action that does not only read.
+An action is *known* if it certainly succeeded, and its *deadline* is the position of its return in the history. A
+*change* is an action that may modify the state.
 
-This search uses these of the numbered rules in ``search``:
+Of the numbered rules in ``search``, these apply here:
 
 - Rule 1: an observer (an action that only reads) takes effect as soon as it can.
 - Rule 2: dead states, which no remaining action needs, are merged into one.
@@ -34,11 +34,11 @@ REMEMBERED_MAX = 400_000
 
 
 class Place(NamedTuple):
-    """A node of the search.
+    """A node of the depth-first search for a linearization.
 
-    ``done`` counts the returns of the history that the search has passed. ``placed`` is the bit mask of the open
-    actions that are known to have succeeded and have taken effect. ``used`` is the bit mask of the actions of unknown
-    outcome that have taken effect.
+    ``done`` is the number of return events in the history that the search has passed. The two bit masks say which
+    unfinished actions have already been put into the order. ``placed`` covers the actions that are known to have
+    succeeded, and ``used`` covers those of unknown outcome.
     """
 
     done: int
@@ -48,10 +48,11 @@ class Place(NamedTuple):
 
 
 class _Stage(NamedTuple):
-    """The part of the history up to the next return, which is at position ``end``.
+    """The actions that are in progress at one return event of the history, which is at position ``end``.
 
-    ``due`` is the bit of the returning action. ``changes`` (sorted by deadline) and ``observers`` have the known
-    actions that are open at that return, as (index, bit).
+    ``due`` is the bit that stands for the returning action. ``changes`` has the writing actions, sorted by when they
+    return, and ``observers`` has the read-only ones. Both hold (index, bit) pairs, and only actions that are known to
+    have succeeded.
     """
 
     end: int
@@ -148,7 +149,10 @@ class DepthFirst:
         return True
 
     def _stage(self, done: int) -> _Stage | None:
-        """Return the stage that follows ``done`` returns, or None after the last return. Stages are made on demand."""
+        """Return the actions in progress at the return event that follows the first ``done`` ones, or None at the end.
+
+        The results are computed on demand, and cached.
+        """
         problem = self._problem
         while len(self._stages) <= done < len(self._ends):
             end, index = self._ends[len(self._stages)]
@@ -170,10 +174,10 @@ class DepthFirst:
         return self._stages[done] if done < len(self._ends) else None
 
     def _settled(self, done: int, state: int, placed: int, used: int) -> Place:
-        """Return the search node that results from making all forced moves (rules 1 and 2 in ``search``).
+        """Return the search node that results from making all moves that need no choice (rules 1 and 2 in ``search``).
 
-        Reads that the state satisfies take effect, and states that no remaining action needs are merged. The node then
-        advances past each next return for as long as the returning action has already taken effect.
+        Every read that matches the state takes effect, and a state that no remaining action needs is replaced by DEAD.
+        If the next action to return has already taken effect, the node advances past that return, and this repeats.
         """
         kind = self._problem.kind
         need = self._problem.need
@@ -192,8 +196,9 @@ class DepthFirst:
             done += 1
 
     def _next(self, place: Place) -> Iterator[Place]:
-        """Yield the search nodes that result from one more state-changing action, the one that must return soonest
-        first.
+        """Yield the children of the search node ``place``, each of which applies one more writing action.
+
+        The actions that return soonest are tried first, and those of unknown outcome last.
         """
         problem = self._problem
         stage = self._stage(place.done)
@@ -249,7 +254,10 @@ class DepthFirst:
                         wanted.append(need)
 
     def _first_unused(self, members: list[tuple[int, int]], used: int, end: int) -> Iterator[tuple[int, int]]:
-        """Yield the first unused member of a class of equivalent actions, if that member was invoked before ``end``."""
+        """Yield at most one of the equivalent actions in ``members``: the first that is not in the bit mask ``used``.
+
+        Nothing is yielded if that action was not invoked before the position ``end``.
+        """
         for index, bit in members:
             if not used & bit:
                 if self._problem.actions[index].operation.invoked < end:

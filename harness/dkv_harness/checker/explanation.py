@@ -32,8 +32,8 @@ from dkv_harness.history.operations import MISMATCH, Operation
 NEWER = "the newer value "
 """The words that a violation's message puts before a value that is known to be newer.
 
-The messages of version 0.10 lack these words. That matters because users' files of known violations match on the
-messages.
+Version 0.10 did not print these words. They are a constant so that they can be removed again when a message is matched
+against a user's file of known violations.
 """
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}
@@ -50,7 +50,8 @@ def divergence(first: Any, second: Any) -> list[Any]:
 def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operations: Sequence[Operation]) -> str:
     """Describe the violation in ``shown_``, a minimal set of actions that is not linearizable.
 
-    ``operations`` has all operations on the key, so that the write of a value is found even if it is not in the set.
+    ``operations`` has all operations on the key. It is used to find where a value was written, even if that write is
+    not in ``shown_``.
     """
     twice = _two_swaps_from_one(shown_)
     if twice is not None:
@@ -136,7 +137,10 @@ def _tails(first: Any, second: Any) -> tuple[Iterable[Any], Iterable[Any]]:
 
 
 def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | None:
-    """Return two cas operations that both succeeded in replacing a value that was written only once, or None."""
+    """Return two successful cas operations that both replaced the same value, although it was written only once.
+
+    Returns None if there are no such operations.
+    """
     swaps = [action for action in actions if action.kind is Kind.SWAPS and action.known]
     if len(swaps) == 2 and swaps[0].need == swaps[1].need and not any(a.kind in OBSERVERS for a in actions):
         makers = [action for action in actions if action.kind in CHANGES and action.gives == swaps[0].need]
@@ -146,9 +150,11 @@ def _two_swaps_from_one(actions: Sequence[Action]) -> tuple[Action, Action] | No
 
 
 def _concurrent_holder(culprit: Action, others: Sequence[Action]) -> Action | None:
-    """Return an acquire of the lock that overlaps ``culprit``, the violating acquire, and has no known release.
+    """Return another client's acquire that held the lock at the same time as the violating acquire ``culprit``, or
+    None.
 
-    An acquire that ended before ``culprit`` began is explained by ``_overwritten`` instead.
+    The result overlaps ``culprit`` in time, and has no release in ``others``. The case of an acquire that ended before
+    ``culprit`` began is handled by ``_overwritten``.
     """
     if culprit.operation.f != "acquire":
         return None
@@ -178,10 +184,10 @@ def _two_from_one(key: str | None, first: Action, second: Action) -> str:
 
 
 def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> str | None:
-    """Return a clause saying that the value which ``culprit`` saw was not written in time, or None if it was.
+    """Return a clause for the error message if the value that ``culprit`` saw cannot have been written by then.
 
     ``culprit`` is the violating action. The value may never have been written, its write may have failed, or its write
-    may have begun too late.
+    may have begun too late. Returns None if none of these applies.
     """
     if culprit.operation.f in LOCKING:
         begun = [o for o in operations if o.f != culprit.operation.f and o.invoked < culprit.operation.returned]
@@ -205,9 +211,9 @@ def _writes_of(value: Any, operations: Sequence[Operation]) -> list[Operation]:
 
 
 def _is_newer(change: Action, value: Any, operations: Sequence[Operation]) -> bool:
-    """Whether ``change`` began after every write of ``value`` was acknowledged, so that it wrote the newer value.
+    """Whether the write ``change`` is certainly newer than ``value``: it began after all writes of ``value`` succeeded.
 
-    A reader cannot tell that from the two values themselves.
+    The explanation points this out, because the two values alone do not show which is newer.
     """
     writes = [o for o in _writes_of(value, operations) if o.type is not EventType.FAIL]
     return bool(writes) and all(o.type is EventType.OK and o.returned < change.operation.invoked for o in writes)
@@ -219,9 +225,10 @@ def _gives(operation: Operation) -> Any:
 
 
 def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence[Operation]) -> str | None:
-    """Return a clause about the last write that was acknowledged before ``culprit`` began, but that it missed.
+    """Return a clause for the error message about a write that the violating action ``culprit`` should have seen.
 
-    ``culprit`` is the violating action. Returns None if there is no such write.
+    That is the last write that was acknowledged before ``culprit`` began. Returns None if ``culprit`` missed no such
+    write.
     """
     began = culprit.operation.invoked
     done = [a for a in others if a.kind in CHANGES and a.known and a.operation.returned < began]
@@ -243,9 +250,10 @@ def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence
 
 
 def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
-    """Return a clause about an append or add that was acknowledged before ``culprit`` began, but that it missed.
+    """Return a clause for the error message about an element that the violating action ``culprit`` should have seen.
 
-    ``culprit`` is the violating action. Returns None if there is no such operation.
+    That is an element whose append or add was acknowledged before ``culprit`` began. Returns None if ``culprit`` missed
+    no such element.
     """
     if not isinstance(culprit.need, str | tuple | frozenset):
         return None
@@ -263,7 +271,10 @@ def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
 
 
 def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
-    """Return a clause about an earlier read that saw a newer value than ``culprit``, the violating action, or None."""
+    """Return a clause for the error message about an earlier read that saw a newer value than ``culprit`` did.
+
+    ``culprit`` is the violating action. Returns None if there is no such read.
+    """
     observers = [a for a in others if a.kind is Kind.SEES and a.operation.returned < culprit.operation.invoked]
     if not observers or culprit.kind is Kind.SEES_NOT:
         return None
@@ -327,7 +338,10 @@ def _count(number: int) -> str:
 
 SHOWN_MAX = 8
 TRIAL_STEPS_MAX = 20_000
-"""The step limit for checking one subset of the transactions. An undecided subset counts as linearizable."""
+"""The limit on search steps for checking one subset of the transactions, while a violation is minimized.
+
+If the limit is reached, the subset is treated as linearizable, and so is not used as the explanation.
+"""
 SEARCH_STEPS_MAX = 1_000_000
 TRIALS_MAX = 300
 
@@ -370,7 +384,7 @@ def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
 
 
 def _stale(link: Link, actions: Sequence[Action]) -> str:
-    """Describe a stale read, which is the most common cycle."""
+    """Describe a stale read, which is the most common cause of a dependency cycle between transactions."""
     late = actions[link.before].operation
     early = actions[link.after].operation
     whose = "it" if early.process == late.process else answerer(early)
@@ -402,7 +416,8 @@ def _link(link: Link, actions: Sequence[Action]) -> str:
 def _minimal_transactions(model: Model, actions: Sequence[Action]) -> list[Action]:
     """Return a small set of transactions that is not linearizable by itself.
 
-    A window around the event at which the search failed is doubled until it is not linearizable, and then minimized.
+    It starts with the transactions near the event at which the search failed. This window is doubled until it contains
+    a violation, and unneeded transactions are then removed.
     """
     search = Serial(actions, model.initial, initials=model.initials)
     search.advance(SEARCH_STEPS_MAX)
@@ -452,19 +467,20 @@ def _of_registers(members: Sequence[Action]) -> str:
 OPERATIONS_SHOWN_MAX = 8
 """The maximum number of operations that are shown for a key's violation.
 
-A proof may need more, as when increments cannot be told apart. In that case the operations nearest to the violation are
-shown.
+A complete proof may need more, for example for a counter with many identical increments. Only the operations nearest to
+the violation are then shown.
 """
 PROOF_SHOWN_MAX = 20
 STEPS_MAX = 150_000
-"""The step limit for checking one prefix of the history, while looking for the shortest one with a violation.
+"""The limit on search steps for checking one prefix of the history, while looking for the shortest invalid prefix.
 
-An undecided prefix counts as linearizable, so a longer prefix is then shown.
+If the limit is reached, the prefix is treated as linearizable. The explanation then uses a longer prefix than
+necessary.
 """
 STEPS_PER_ACTION = 10
-"""The search steps allowed per action, for a prefix of the history that is too long for ``STEPS_MAX``.
+"""For a long history, the limit on search steps is raised from ``STEPS_MAX`` to this many steps per action.
 
-Even an easy search takes about one step per action.
+A fixed limit would not do, because even an easy search takes about one step per action.
 """
 
 

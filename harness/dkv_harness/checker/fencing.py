@@ -81,11 +81,11 @@ class FencedLock(Machine):
         return self._unknown_token()
 
     def _with_highest_before(self) -> Iterator[tuple[Operation, Operation | None]]:
-        """Yield each operation, paired with the earlier operation whose fencing token is a lower bound for its own.
+        """Yield each operation, paired with the earlier operation that sets the minimum for its fencing token, or None.
 
-        The earlier operation is the acquire with the highest token among those that ended before the operation began.
-        For a write, it is the earlier write with the highest token, because the protected resource knows only the
-        tokens of writes.
+        Only operations that ended before this one began count as earlier. Normally the partner is the earlier acquire
+        with the highest token. For a write it is the earlier write with the highest token, because the protected
+        resource sees only the tokens of writes.
         """
         unfinished = sorted(self._tokens, key=lambda each: -each.returned)
         highest: dict[str, Operation] = {}

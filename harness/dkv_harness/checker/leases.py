@@ -1,12 +1,13 @@
-"""Checks that the periods for which a lock was promised to two holders never overlap.
+"""Checks that a lock is never promised to two holders at the same time.
 
-An answer promises the lock until the request's send time plus its ``ttl`` and ``waited``, or until the holder sends the
-release. The promise begins with the grant, whose time no client sees. But fencing tokens give the order of the grants.
-So it is also an overlap if an earlier grant's promise lasts beyond the answer to a later grant. And if a holder gets a
-new token within its promised period, it had lost the lock, even if nobody else took it.
+A grant promises the lock until the time at which the request was sent, plus its ``ttl`` and ``waited``. The promise
+ends earlier if the holder sends a release. No client sees exactly when a promise begins, but fencing tokens give the
+order of the grants. So there is an overlap if an earlier grant's promise is still running when a later grant is
+answered. It is also a violation if a holder gets a new token within its promised period. The holder must then have lost
+the lock, even if nobody else took it.
 
-Fencing tokens alone do not reveal this fault, because they stay in order when a lock is passed on too early. They are
-checked by a separate rule, which applies even while a clock is wrong: two holders of a lock never get the same token.
+Checking the fencing tokens alone would not be enough, because they stay in order when a lock is passed on too early. A
+separate rule checks that two holders of a lock never get the same token. That rule applies even while a clock is wrong.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from dkv_harness.history.records import Check, Validity
 
 NAME = "one holder at a time"
 ROUNDING_S = 0.003
-"""The tolerance for rounding: this last part of a lease is not checked for overlaps.
+"""The last this many seconds of a lease are not checked for overlaps, to allow for rounding.
 
-A node rounds three times to milliseconds between a grant and its expiry.
+A node rounds times to milliseconds three times between a grant and its expiry.
 """
 
 
@@ -40,9 +41,9 @@ class Lease(NamedTuple):
 
 
 class Overlap(NamedTuple):
-    """A violation of a lock's lease, which was detected at ``time_s``.
+    """An overlap of two leases of a lock, which was detected at ``time_s``.
 
-    The requests involved were sent from ``since_s`` on. Both times are on the run's clock.
+    ``since_s`` is when the first of the requests involved was sent. Both times are on the run's clock.
     """
 
     since_s: float
@@ -52,7 +53,7 @@ class Overlap(NamedTuple):
 
 
 class Leases:
-    """Checks that no two leases of a lock overlap. It must be told of every grant, renewal and release at once.
+    """Checks that no two leases of a lock overlap. Every grant, renewal and release must be reported to it immediately.
 
     ``clock`` is the run's clock, and is used only for the timestamps of overlaps.
     """
@@ -89,7 +90,9 @@ class Leases:
         self._open.get(lock, {}).pop(holder, None)
 
     def check(self, excused: Sequence[tuple[float, float]]) -> Check:
-        """Return the result so far. ``excused`` has the spans of time in which some node's clock was wrong."""
+        """Return the result so far. Overlaps during the time spans in ``excused``, when a clock was wrong,
+        are ignored.
+        """
         for overlap in self._overlaps:
             if not any(start_s <= overlap.time_s and overlap.since_s <= end_s for start_s, end_s in excused):
                 return Check(

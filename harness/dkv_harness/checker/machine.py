@@ -60,7 +60,9 @@ class Machine(ABC):
 
     @abstractmethod
     def search(self) -> Orders:
-        """Return a new search. It decides the history, provided that ``flaw`` found nothing."""
+        """Return a new search for a linearization. Its result is the verdict, provided that ``flaw`` has
+        found nothing.
+        """
 
     def flaw(self) -> Finding | None:
         """Return a violation that can be found without a search, if there is one."""
@@ -73,7 +75,8 @@ class Machine(ABC):
     def explain(self) -> Finding:
         """Explain why the history is not linearizable.
 
-        Call it only once that is certain. The search here has no step limit, and might otherwise not end.
+        Call this only for a history that is known to be invalid. It runs a search without a step limit, which might not
+        end for another history.
         """
         if found := self.flaw():
             return found

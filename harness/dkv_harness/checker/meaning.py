@@ -122,10 +122,11 @@ def other_meaning(events: Sequence[Event], meaning: Meaning, steps_max: int) -> 
 
 
 def _surprises(events: Iterable[Event]) -> tuple[str | int | None, bool]:
-    """Look for signs that the history was judged under wrong assumptions, such as a wrong initial value.
+    """Look for signs that the history was checked under wrong assumptions, such as a wrong initial value.
 
-    Return a pair. The first item is the first value that was read before any write of it was invoked. The second is
-    whether a read returned nil after an acknowledged write.
+    Returns a pair. The first item is a value that was read before any operation had begun to write it, which may be the
+    real initial value, or None. The second item is whether a read returned nil after an acknowledged write, which
+    suggests that nil means "not recorded".
     """
     unwritten = None
     lost = False

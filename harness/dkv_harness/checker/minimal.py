@@ -1,12 +1,12 @@
 """Shrinks a key's history to a few operations that are not linearizable by themselves.
 
-Leaving operations out must not create a violation, such as a read of a value whose write is gone. So every reduction
-must keep a linearizable history linearizable. That holds if each remaining observer (an action that only reads) keeps
-every change that may have produced the state that it saw:
+Removing operations must not create a new violation, such as a read of a value whose write was removed. So a read is
+kept only together with every write that may have produced the state that it saw:
 
-- For a register, these are the writes of that value that were not certainly overwritten before. If one of them is left
-  out, the observer is left out too. A cas or delete that depended on it becomes an unconditional write.
-- For a state that grows by steps, such as a list, these are the steps whose elements the observer saw.
+- For a register, these are the writes of that value that were not certainly overwritten before the read. If one of them
+  is removed, the read is removed too. A cas or delete that depended on the removed write is turned into an
+  unconditional write.
+- For a state that grows step by step, such as a list, these are the appends whose elements the read saw.
 """
 
 from __future__ import annotations
@@ -25,27 +25,30 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import NEVER, Operation
 
 STEPS_MAX = 100_000
-"""The step limit for checking one subset of the actions. An undecided subset counts as linearizable."""
+"""The limit on search steps for checking one subset of the actions, while a violation is minimized.
+
+If the limit is reached, the subset is treated as linearizable, and so is not used as the explanation.
+"""
 TRIALS_MAX = 400
 TOTAL_STEPS_MAX = 500_000
 LATER_OVERWRITES_MAX = 20
 SCANNED_MAX = 20_000_000
 SCANS_MIN = 128
-"""The number of actions that a subset of a history may always have, whatever it costs to check.
+"""The lower bound on the size limit for a subset of actions that is checked while a violation is minimized.
 
-For a state that grows by steps, such as a list, each read in a subset costs a scan of all actions. So a larger subset
-is limited to ``SCANNED_MAX`` scanned actions, which take about 5 s.
+For a list or counter, each read in the subset costs a scan of the whole history. So the size limit is ``SCANNED_MAX``
+(about 5 s of scanning) divided by the history's length, but at least this number.
 """
 
 
 def shortest_prefix(
     operations: Sequence[Operation], refuted: Callable[[Sequence[Operation]], bool], guess_s: float | None = None
 ) -> int:
-    """Return the index in the history of the completion at which the history stops being linearizable.
+    """Return the index of the event in the history at which the history stops being linearizable.
 
-    ``refuted`` returns whether some operations are not linearizable, and must be true of ``operations``. ``guess_s`` is
-    the likely time of that completion. It only reduces the number of calls of ``refuted``: the search starts there, and
-    moves away in growing steps.
+    That event is the completion of an operation. ``refuted(ops)`` returns True if ``ops`` are not linearizable, and
+    must do so for ``operations``. ``guess_s`` is an estimate of the event's time. It does not affect the result, but
+    saves calls of ``refuted``: the search starts there, and moves away in growing steps.
     """
     ends = sorted(operation.returned for operation in operations if operation.returned != NEVER)
 
@@ -118,10 +121,10 @@ class Reduction:
             size = max(1, min(size // 2, len(kept) // 2))
 
     def _with_later_overwrites(self, kept: list[int]) -> list[int]:
-        """Replace each write in ``kept`` that is only needed to overwrite a value with the latest write that also does
-        so.
+        """Make a minimal violation ``kept`` easier to read, by replacing old writes in it with more recent ones.
 
-        The result is still not linearizable.
+        This applies to writes whose value is never read, and which matter only because they overwrite another value.
+        Each is replaced with the latest write for which the result is still not linearizable.
         """
         needed = set().union(*map(self._needs, kept))
         for old in kept:
@@ -172,7 +175,10 @@ class Reduction:
         return sorted(kept.difference(lacking))
 
     def refuted(self, kept: Sequence[int]) -> bool:
-        """Whether these actions are not linearizable by themselves. ``kept`` must be a result of ``closed``."""
+        """Whether the actions at the indices ``kept`` are not linearizable by themselves.
+
+        ``kept`` must include the writes on which its reads depend, as the results of ``closed`` do.
+        """
         self._trials += 1
         here = set(kept)
         actions = [

@@ -1,10 +1,11 @@
-"""Checks that a mirror (``client.mirror``, a client's local copy of keys) shows only whole batches. No I/O.
+"""Checks that a mirror (``client.mirror``, a client's local copy of keys) never shows half of a batch. No I/O.
 
-The keys lie in a few *folders*, each with a hash tag of its own. A batch has a number, which determines the whole
-content of each folder that it writes. So any key of a snapshot determines what all the other keys must be.
+The test's keys lie in a few *folders*. Each folder has its own hash tag, so its keys stay in one Raft group. Batches
+are numbered, and the number determines the whole content of each folder that the batch writes. So one key in a snapshot
+of the mirror determines what all the other keys must be.
 
 With one Raft group, each batch writes all folders, and a snapshot must show the same batch in all. With several groups,
-dkv guarantees that only within one tag, so each folder is judged separately.
+dkv guarantees atomicity only within one hash tag, so each folder is checked separately.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ NAME = "mirrors"
 PREFIX = "mirror/"
 FOLDERS = (f"{PREFIX}{{a}}/", f"{PREFIX}{{b}}/")
 FOLDER_KEYS = 100
-"""The number of keys in each folder.
+"""The number of keys in each folder (key prefix) that a batch writes.
 
-It is more than a node sends to a watcher in one write, so that a batch arrives in parts.
+It exceeds the number of changes that a node sends to a watcher in one socket write. So the client receives each batch
+in several parts.
 """
 DELETED_EVERY = 10
 

@@ -4,10 +4,10 @@ A configuration is a set of *placed* operations, which have taken effect, and th
 configuration that has come furthest is continued first. Operations that were answered are *required*. Those of unknown
 outcome are *optional*, and are tried last, because most of them never took effect.
 
-Tracking which optional operations were used makes the search exponential in their number. So if there are finitely many
-states, each optional operation may at first take effect any number of times. If even that gives no valid order, none
-exists. If the order that is found uses some optional operations twice, the search restarts and allows these operations
-only once.
+Tracking which optional operations were used makes the search exponential in their number. So if the model has finitely
+many states, the search first solves a relaxed problem, in which an optional operation may take effect any number of
+times. If the relaxed problem has no valid order, the real one has none either. If the order that is found uses some
+optional operations twice, the search restarts, and limits those operations to one use.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from dkv_harness.history.operations import Operation
 CONFIGURATIONS_MAX = 600_000
 """The search gives up when it remembers this many configurations, which take some 300 MB if their states are small."""
 DETOUR = 6
-"""The cost that the best-first search adds for trying an operation of unknown outcome.
+"""The priority penalty in the best-first search for trying an operation of unknown outcome.
 
-Placing an answered operation lowers the cost by 1. So about this many of the last operations are reordered before one
-of unknown outcome is tried.
+Each answered operation that is put into the order improves the priority by 1. So the search first tries to reorder
+about this many of the most recent operations, and only then assumes that an unanswered one took effect.
 """
 STATES_SHOWN_MAX = 4
 
@@ -43,11 +43,11 @@ class Times(Enum):
 
 @dataclass(slots=True, eq=False)
 class Move:
-    """An operation as the search sees it.
+    """An operation, in the form that the search for a linearization uses.
 
-    ``step`` maps a state to the states that the operation may lead to, and yields none if it cannot happen there. The
-    operation takes effect before the event at index ``deadline`` of the history. ``is_read_only`` promises that it
-    never changes the state.
+    ``step`` maps a state to the states that the operation may lead to, and yields none if the operation is impossible
+    in that state. The operation must take effect before the event at index ``deadline`` of the history.
+    ``is_read_only`` must be true only if the operation never changes the state.
     """
 
     operation: Operation
@@ -66,17 +66,18 @@ class Move:
 Awaited = Callable[[Move, Any, Any], Iterable[Move]]
 """A function that lets the search prune orders that are bound to fail.
 
-Given a move and the states before and after it, it returns the answered moves that must have taken effect by then.
+It takes an operation (``Move``) and the states before and after it. It returns the answered operations that must
+already have taken effect at that point. If one of them has not, the order is abandoned.
 """
 
 
 class _Configuration(NamedTuple):
-    """A node of the search.
+    """A node of the search: a state, and which operations (*moves*) have taken effect.
 
-    The moves of answered operations are sorted by deadline. All those before index ``first`` have taken effect, and
-    ``placed`` has a bit for each later one that has too. ``latest`` is the position of the last invocation among these
-    moves. ``used`` has a bit for each move of unknown outcome that took effect, and ``twice`` for each that did so more
-    than once.
+    The answered operations are sorted by deadline. All those before index ``first`` have taken effect, and ``placed``
+    has a bit for each later one that has too. ``latest`` is the position of the last invocation among those that have
+    taken effect. For the operations of unknown outcome, ``used`` has a bit for each that took effect, and ``twice`` for
+    each that took effect more than once.
     """
 
     first: int
@@ -88,10 +89,11 @@ class _Configuration(NamedTuple):
 
 
 class Orders:
-    """The best-first search. Call ``advance`` until ``outcome`` is no longer RUNNING.
+    """The best-first search for a linearization. Call ``advance`` until ``outcome`` is no longer RUNNING.
 
-    ``finite`` says that repeating moves leads to finitely many states. ``awaited`` prunes orders that are bound to fail
-    (see ``Awaited``). ``weight`` is what a state costs in time and memory, as a multiple of a small state's cost.
+    Pass ``finite`` if applying the operations any number of times can produce only finitely many states. ``awaited``
+    prunes orders that are bound to fail (see ``Awaited``). ``weight`` is the time and memory that one state costs, as a
+    multiple of a small state's cost.
     """
 
     def __init__(
@@ -140,9 +142,9 @@ class Orders:
 
     @property
     def obstacle(self) -> Operation:
-        """The first operation that no order of the search could linearize.
+        """The first operation that the search could not fit into any order.
 
-        ``last_states`` has some of the states in which it was tried.
+        ``last_states`` has some of the states in which the search tried to apply it.
         """
         return self._required[min(self._furthest, len(self._required) - 1)].operation
 

@@ -1,8 +1,8 @@
 """Checks that pipelined requests took effect in the order in which they were sent. No I/O.
 
-Linearizability does not cover this, because operations that overlap in time may take effect in any order. So each
-sender has keys of its own, and sets them to 1, 2, 3 and so on in the order of sending. A set whose outcome is unknown
-may take effect at any later time, so a get that finds its number is never a violation.
+Linearizability does not cover this, because operations that overlap in time may take effect in any order. To make the
+order visible, each sender has keys of its own, and sets them to 1, 2, 3 and so on. A set whose outcome is unknown may
+take effect at any later time, so it is never a violation if a get returns that set's number.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ ANSWERED_MIN = 20
 
 @dataclass(slots=True)
 class Step:
-    """A set of ``key`` to ``number``, or a get that found ``number`` (0: no value)."""
+    """One pipelined request: either a set that writes ``number`` to ``key``, or a get that returned ``number``.
+
+    For a get, 0 means that the key had no value.
+    """
 
     key: str
     is_set: bool
@@ -33,10 +36,10 @@ class Step:
 
 @dataclass(slots=True)
 class Sender:
-    """One pipelining client.
+    """The requests of one client that pipelines them.
 
-    ``steps`` has its requests in the order of sending. ``observed`` has the gets of its keys by another client, which
-    sends one at a time.
+    ``steps`` has its requests in the order of sending. ``observed`` has the gets that a second client, which does not
+    pipeline, made of the same keys.
     """
 
     name: str

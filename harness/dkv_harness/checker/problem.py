@@ -24,22 +24,25 @@ from dkv_harness.history.operations import NEVER, Operation
 
 
 WITNESSES_MAX: Final = 50
-"""How many other actions ``idle_actions`` examines for proof that a failed cas could have seen another value.
+"""To prove that a failed cas was possible, ``idle_actions`` examines at most this many other actions.
 
-If none of these gives the proof, a later one hardly ever does.
+It looks for one that shows that the key had a different value than the cas expected. If none of the first this many
+does, a later one hardly ever does.
 """
 BEGINNING: Final = -1
 
 
 def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Collection[Operation]) -> set[Action]:
-    """Return the mismatches (SEES_NOT: a failed cas) that every order satisfies, and that can therefore be left out.
+    """Return the failed cas operations (SEES_NOT) that are possible in every order, and so can be left out of the
+    search.
 
-    A mismatch needs one moment, while it is open, at which the key did not have the expected value. There is such a
-    moment if nothing can have produced that value by then. There also is one if another action, a *witness*, proves
-    that the key had another state, either after the last producer of the value returned or while the mismatch was open.
+    A failed cas requires one moment, during its execution, at which the key did not have the expected value. Such a
+    moment certainly exists if nothing can have written that value by then. It also exists if another action (a
+    *witness*) proves that the key had a different value, either while the cas ran or after the last write of the
+    expected value returned.
 
-    ``actions`` are in the order of invocation. ``initial`` has the possible first states, and ``used`` the operations
-    that had already taken effect in those states.
+    ``actions`` are in the order of invocation. ``initial`` has the possible first states, and ``used`` has the
+    operations that had already taken effect in those states.
     """
     mismatches = [action for action in actions if action.kind is SEES_NOT]
     if not mismatches:
@@ -69,7 +72,9 @@ def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Coll
 
 
 def _proves_other_state(witness: Action, state: Any) -> bool:
-    """Whether the key had a state other than ``state`` directly before or after the witness took effect."""
+    """Whether the action ``witness`` proves that the key was not in ``state``, just before or just after that
+    action.
+    """
     if witness.kind is SEES:
         return bool(witness.need != state)
     if witness.kind is SETS:
@@ -78,10 +83,11 @@ def _proves_other_state(witness: Action, state: Any) -> bool:
 
 
 def happened(actions: Sequence[Action], there: Collection[Any]) -> dict[Operation, int]:
-    """Find the operations of unknown outcome that took effect, because a value that only they write was seen.
+    """Find the operations of unknown outcome that must have taken effect, because a value that only they write was
+    read.
 
-    Return the position by which each had taken effect. ``there`` has the values that may have been written or read
-    before these actions. Seeing one of those values proves nothing.
+    Returns a mapping from each such operation to the position in the history by which it had taken effect. ``there``
+    has the values that may already have existed before these ``actions``. A read of one of those values proves nothing.
     """
     makers: dict[Any, list[Action]] = {}
     for action in actions:
@@ -109,20 +115,22 @@ NONE: Final = -1
 
 
 class Stays:
-    """Works out how long each value must stay in the register, and so how early it can be written (rule 10).
+    """Computes how long each value must stay in the register, and so how early it can be written (rule 10 in
+    ``search``).
 
-    A *single* state is produced by only one action, so it occurs once. After that, the register must hold it, or the
-    states into which known cas operations turn it, until the last action that needs one of them has begun. Anything
-    else that must happen before that moment must therefore happen before the state is produced. These are the zones of
-    Gibbons and Korach, applied to a history that also has repeated values. A *cluster* is a chain of single states that
-    cas operations lead through, and is named by its first state.
+    A state is *single* if only one action produces it, so that it occurs only once. Successful cas operations may turn
+    it into further single states. Such a chain of states is a *cluster*, and is identified by its first state. Once
+    that first state is produced, the register must stay within the cluster until the last action that needs one of
+    these states has begun. So any other action that must take effect before that moment must come before the whole
+    cluster. These are the zones of Gibbons and Korach, applied to a history that also has repeated values.
 
-    ``NONE`` in a table means that nothing is known.
+    The results are these tables, in which ``NONE`` means that nothing is known:
 
     - ``until[state]``: the last invocation of an action that needs the state, or a later state of its cluster.
     - ``not_before[state]``: the last invocation of an action that must take effect before the state is produced.
     - ``cluster[state]``, ``member[action]``: the cluster to which a state or an action belongs.
-    - ``blocks[cluster]``: its known actions, if no two cas start from one state and each leads to a single state.
+    - ``blocks[cluster]``: the cluster's actions that certainly took effect. It is set only if no two cas start from the
+      same state, and each cas leads to a single state.
     - ``tempting``: the clusters with a state that an action of unknown outcome may need.
     """
 
@@ -137,8 +145,9 @@ class Stays:
     ) -> None:
         """Compute the tables. ``single`` is indexed by state, and the other lists by action.
 
-        ``spans`` has the positions of each action's invocation and return. ``known`` is whether the action certainly
-        took effect before the problem's horizon.
+        ``single`` says whether exactly one action produces the state. ``spans`` has the positions of each action's
+        invocation and return. ``known`` says whether the action certainly took effect before the position at which the
+        search stops.
         """
         self.until = [NONE] * len(single)
         self.not_before = [NONE] * len(single)
@@ -216,18 +225,20 @@ def singles(kinds: list[Kind], gives: list[int], states: int, initial: set[int])
 DEAD: Final = 0
 """The number that all *dead* states share. A state is dead if no remaining action needs it (rule 2 in ``search``)."""
 Start = tuple[Any, frozenset[Operation]]
-"""A configuration to start a search from: a state, and the operations that have already taken effect in it."""
+"""A starting point for a search: a state, and the unfinished operations whose effect that state already includes."""
 
 
 class Problem:
-    """The actions of one key as tables, indexed by action: ``kind``, ``known``, ``need``, ``gives`` and ``deadline``.
+    """The actions of one key, converted into tables of integers for the search.
 
-    Actions with the same effect have the same number in ``alike``. ``values`` maps a state's number back to its value.
-    ``initial`` has the configurations to start from; None means the beginning of the history.
+    The tables ``kind``, ``known``, ``need``, ``gives`` and ``deadline`` are indexed by action (see ``Action``). Actions
+    with the same effect have the same number in ``alike``. ``values`` maps a state's number back to its value.
+    ``initial`` has the search states to start from, or is None for the beginning of the history.
 
-    ``horizon`` is a position at which the search stops early, so that the online checker can resume from there later (a
-    *cut*). What follows the horizon is not known. So with a horizon no state counts as dead and no action as useless,
-    and an action that returns after the horizon need not take effect. A problem without a horizon is ``final``.
+    ``horizon`` is a position in the history at which the search stops early, so that the checker of a running test can
+    resume from there later. The events after it are not known yet. So with a horizon, no state or action is dropped for
+    being unneeded, and an action that returns after the horizon need not take effect. A problem without a horizon is
+    ``final``.
     """
 
     def __init__(
@@ -294,10 +305,11 @@ class Problem:
         return Stays(self.kind, known, self.need, self.gives, spans, single)
 
     def _without_unseen_writes(self, actions: Sequence[Action]) -> list[Action]:
-        """Return the actions without those of unknown outcome that write a value which no action needs.
+        """Remove the writes of unknown outcome whose value is never read, and return the remaining actions.
 
-        Such a write can be dropped from any order, because only another overwrite can follow it. That does not hold if
-        some action needs any value *except* a certain one. In that case all actions are kept.
+        Such a write can be dropped from any valid order, because the next action can only be another write. That is not
+        true if some action, such as a failed cas, accepts any value *except* a certain one. In that case all actions
+        are kept.
         """
         if not self.final or self.stepped or any(action.kind in (SEES_NOT, ENDS) for action in actions):
             return list(actions)
@@ -334,17 +346,17 @@ class Problem:
         self.events = [signed_index for _, signed_index in timed]
 
     def tempting(self, state: int) -> bool:
-        """Whether an action of unknown outcome may need ``state``, or another state in its chain of cas operations.
+        """Whether an action of unknown outcome may need ``state``, or a state that is linked to it by a chain of cas.
 
-        ``Stays`` calls such a chain a *cluster*.
+        ``Stays`` calls such a chain of states a *cluster*.
         """
         return self.stays is not None and self.stays.cluster[state] in self.stays.tempting
 
     def _due(self) -> list[int]:
         """Return for each action the position in the history by which it must have taken effect.
 
-        Normally that is the action's deadline. For a write of a state that no other action produces, it is the earliest
-        deadline of the actions in that state's ``Stays.blocks``.
+        Normally that is the action's own deadline. A write of a unique value must also take effect before the reads and
+        cas operations that depend on it (``Stays.blocks``), so it gets the earliest of their deadlines.
         """
         due = list(self.deadline)
         if self.stays is not None:
@@ -355,9 +367,9 @@ class Problem:
         return due
 
     def _next_due(self, *kinds: Kind) -> list[int]:
-        """Return, for each event, the earliest ``due`` position of any later action of these ``kinds``.
+        """Return, for each event, the earliest deadline (``due``) among the actions that are invoked after that event.
 
-        Only actions that are invoked after the event, and that certainly took effect, count.
+        Only actions that have one of these ``kinds``, and that certainly took effect, are considered.
         """
         earliest = NEVER
         found = [NEVER] * len(self.events)
@@ -376,7 +388,9 @@ class Problem:
         return number
 
     def state(self, value: Any) -> int:
-        """Return the number of a value, or DEAD if the value cannot lead to a state that an action needs."""
+        """Return the state number for ``value``. All values that cannot lead to a state that any action needs
+        get DEAD.
+        """
         number = self._ids.get(value)
         if number is not None:
             return number
@@ -415,13 +429,14 @@ class Problem:
 
 
 class Prospects:
-    """Tracks which actions need each state and which produce it, among those that are open or still to come.
+    """Tracks, during a search, which unfinished or future actions need each state, and which produce it.
 
-    The search calls ``begin`` and ``end`` at each event. Open actions are held as bit masks, which can be compared with
-    the mask of a configuration. Future actions are only counted.
+    The search calls ``begin`` at each invocation, and ``end`` at each return. Unfinished actions are stored as bit
+    masks, so they can be compared with the mask of the actions that have taken effect. Future actions are only counted.
 
-    ``observers`` is the mask of the open observers, and ``unknown`` that of the open actions of unknown outcome.
-    ``negatives`` counts the open and future actions that need anything but a certain state (SEES_NOT and ENDS).
+    ``observers`` is the mask of the unfinished read-only actions, and ``unknown`` is that of the actions of unknown
+    outcome. ``negatives`` counts the unfinished and future actions that need any state except a certain one (SEES_NOT
+    and ENDS).
     """
 
     def __init__(self, problem: Problem) -> None:
@@ -462,7 +477,10 @@ class Prospects:
         return self._problem.kind[index] is SEES and self._problem.deadline[index] < self._problem.horizon
 
     def _waits(self, index: int) -> bool:
-        """Whether the action needs a certain state, and must find it before the position at which the search stops."""
+        """Whether the action is a read or a successful cas that must take effect before the search's ``horizon``.
+
+        Such an action waits for one specific state.
+        """
         problem = self._problem
         kind = problem.kind[index]
         waits = kind is SEES or (kind is SWAPS and problem.known[index])
@@ -494,7 +512,7 @@ class Prospects:
             self._future_makers[maker] -= 1
 
     def end(self, index: int, bit: int) -> bool:
-        """Record that the action has returned. Return whether no remaining action needs the state that it needed."""
+        """Record that the action has returned. Return True if it was the last action that needed its required state."""
         problem = self._problem
         kind = problem.kind[index]
         need = problem.need[index]
@@ -520,11 +538,12 @@ class Prospects:
         return self._sees.get(state, 0) | (self._not_all & ~self._not.get(state, 0))
 
     def loss(self, state: int) -> tuple[int, int]:
-        """Return two bit masks of actions that show whether the search may leave ``state`` (rule 3 in ``search``).
+        """Return two bit masks with which the search decides whether ``state`` may be overwritten (rule 3 in
+        ``search``).
 
-        The first has the actions that need the state, or all bits if some of those are not invoked yet. The second has
-        the actions that produce the state. A configuration must not leave the state if all producers have taken effect
-        in it, but some action that needs the state has not.
+        The first mask has the actions that need the state, or all bits if some of those are not invoked yet. The second
+        has the actions that produce the state. The state must not be overwritten if all its producers have already
+        taken effect while some action that needs it has not.
         """
         maker = self._maker(state)
         if not self._may_strand or self._future_makers.get(maker, 0):
@@ -532,12 +551,11 @@ class Prospects:
         return -1 if self._future_waiting.get(state, 0) else self._waiting.get(state, 0), self._makers.get(maker, 0)
 
     def hopeless(self, mask: int) -> bool:
-        """Whether a configuration would be bound to fail if it entered a state that no action needs (rule 9 in
-        ``search``).
+        """Whether the search is bound to fail if it now enters a state that no action needs (rule 9 in ``search``).
 
-        ``mask`` has the actions that have taken effect in the configuration. This applies to a model whose state grows,
-        such as a list, where only an overwrite leads out of such a state. If no overwrite is left, a remaining read can
-        never be satisfied.
+        ``mask`` has the actions that have taken effect so far. This applies to a model whose state only grows, such as
+        a list. Only an overwrite can lead from such a state back to a useful one. So the search must fail if a read
+        remains but no overwrite does.
         """
         if self._future_makers.get(0, 0) or self._makers.get(0, 0) & ~mask:
             return False

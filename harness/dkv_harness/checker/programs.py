@@ -1,8 +1,8 @@
-"""Translates operations on several keys into programs with two kinds of instruction: check keys, and put a value.
+"""Translates operations on several keys into *programs* with two kinds of instruction: check keys, and put a value.
 
-A transaction that was answered has one program, whose checks state what its answer proves about the keys. A transaction
-of unknown outcome has a program for each branch. Scans and prefix deletions are expanded over all keys that the history
-ever writes.
+A transaction that was answered becomes one program, whose checks express what the answer revealed about the keys. A
+transaction of unknown outcome becomes one program for each of its branches (then and else). Scans and prefix deletions
+become checks or puts of all matching keys that the history ever writes.
 """
 
 from __future__ import annotations
@@ -64,9 +64,10 @@ Program = tuple[Observation | Put, ...]
 
 
 def programs_of(operations: Sequence[Operation], keys: Iterable[str]) -> dict[Operation, list[Program]]:
-    """Return the programs of each operation. For a failed operation they say what it would have done.
+    """Translate each operation into its possible programs of checks and writes.
 
-    ``keys`` are the keys that exist at the beginning. Raises HistoryError for a malformed operation.
+    For a failed operation, the programs describe what it would have done. ``keys`` are the keys that exist at the
+    beginning. Raises HistoryError for a malformed operation.
     """
     requests = {operation: request_of(operation) for operation in operations}
     commands = (command for request in requests.values() for command in (*request.then, *request.otherwise))

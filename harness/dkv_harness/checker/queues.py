@@ -15,9 +15,11 @@ from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.history.operations import NEVER, HistoryError, Operation
 
 ELEMENTS_A_STEP = 100
-"""Copying a queue of this many elements costs about as much as the rest of a step of the search."""
+"""The queue length that counts as one extra search step, because copying that many elements takes about as long."""
 State = tuple[Any, ...]
-"""The queue's elements. Elements that no dequeue ever returns cannot be told apart, so they are all stored as None."""
+"""The queue's elements. All elements that are never dequeued are stored as None, so that equivalent states
+are equal.
+"""
 
 
 class Queue(Machine):

@@ -1,9 +1,12 @@
-"""Checks lists and sets whose elements are added once, without a search, however many operations overlap.
+"""Checks lists and sets in which each element is added once. It needs no search, however many operations overlap.
 
-Every read shows a *stage* of the growing list or set, and stages are ordered by size. That gives each operation a
-*rank*. A read ranks with its stage. An addition ranks between the last stage without its element and the first stage
-with it; in a list it also ranks after the addition of the preceding element. An addition that no read saw ranks after
-all stages, or is left out if its outcome is unknown.
+Every read shows a *stage* of the growing list or set, and the stages are ordered by size. From this, each operation
+gets a *rank*:
+
+- A read has the rank of the stage that it saw.
+- An addition ranks between the last stage without its element and the first stage with it. In a list, it also ranks
+  after the addition of the preceding element.
+- An addition that no read saw ranks after all stages. If its outcome is unknown, it is left out.
 
 A linearization must follow the ranks, and any order that follows them explains every result. So the history is
 linearizable exactly if no operation ended before another one of lower rank began.
@@ -25,7 +28,7 @@ from dkv_harness.checker.models import APPEND, COUNTER, KV, RISING, SET
 Rank = tuple[int, int, int]
 UNSEEN = 1 << 60
 LETTERS_MAX = 10_000
-"""A text is split into its appended pieces only if every piece has fewer characters than this."""
+"""The length limit for each piece that is appended to a string, if the string is to be checked as a list of pieces."""
 
 
 class Flaw(Enum):
@@ -34,7 +37,7 @@ class Flaw(Enum):
     THIN_AIR = "thin air"
     """The read ``Refutation.first`` returned an element that was never added, or more copies than were added."""
     DIVERGED = "diverged"
-    """Two reads returned values of which neither can be obtained by adding elements to the other."""
+    """Two reads returned incompatible values: neither value can be produced by adding elements to the other."""
     ORDER = "order"
     """The action ``Refutation.first`` ended before ``second`` began, but must have taken effect after it.
 
@@ -67,8 +70,8 @@ def applies(model: Model, actions: Sequence[Action]) -> bool:
 def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Action]]:
     """Convert the history of an append-only string into the history of a list, which ``refute`` can check.
 
-    That works only if each string splits into its appended pieces in exactly one way: no piece begins with another
-    piece, and each piece was appended once. Any other history is returned unchanged.
+    This needs an unambiguous way to split each string that was read into the appended pieces. So no piece may be a
+    prefix of another, and each piece must have been appended only once. Any other history is returned unchanged.
     """
     if model is not KV or any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return model, actions
@@ -180,11 +183,11 @@ class OutOfBounds:
 def refute_growth(model: Model, actions: Sequence[Action]) -> Decline | OutOfBounds | None:
     """Look for a simple linearizability violation in the history of a value that only grows.
 
-    The result None means that no violation was found. It does not prove that the history is linearizable.
+    Two rules are checked. First, a later read must not return an older value than an earlier read. Second, a read of a
+    counter that is never decremented must lie between two sums: the increments acknowledged before the read began, and
+    the increments invoked before it ended.
 
-    A later read must not return an older value than an earlier read. A counter that is never decremented must be at
-    least the sum of the increments that were acknowledged before a read began, and at most the sum of those invoked
-    before the read ended.
+    The result None means only that these rules hold. It does not prove that the history is linearizable.
     """
     if any(action.kind not in (Kind.SEES, Kind.STEPS) for action in actions):
         return None

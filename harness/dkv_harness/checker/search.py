@@ -1,40 +1,47 @@
 """The main search for a linearization of one key: Lowe's just-in-time linearization, run a few steps at a time.
 
-An action is *open* between its invocation and its return, and *placed* once it has taken effect in the order that is
-being built. A *configuration* is a state and the bit mask of the open actions that are placed. The search goes through
-the events in order, and holds the set of all possible configurations. An action has to be placed only when it returns,
-and only then are other open actions placed before it. The history is linearizable if a configuration is left at the
-end. So the cost depends on how many operations overlap, not on how many there are.
+Terms:
 
-An action is an operation in the form of ``actions.Kind``. An *observer* only reads the state, and any other action is a
-*change*. An action is *known* if it certainly took effect. Its *deadline* is the position in the history by which it
-must be placed, which is normally its return.
+- An *action* is an operation in one of the forms of ``actions.Kind``. An *observer* only reads the state, and any other
+  action is a *change*. An action is *known* if it certainly took effect.
+- An action is *open* between its invocation and its return, and *placed* once it has taken effect in the order that is
+  being built. Its *deadline* is the position in the history by which it must be placed, normally its return.
+- A *configuration* is a state, and the bit mask of the open actions that are placed.
+- A write is *hidden* if it is overwritten before any action sees it.
+
+The search goes through the events in order, and holds the set of all possible configurations. It places an action as
+late as possible, when the action returns. Only then does it try placing other open actions before it. The history is
+linearizable if a configuration is left at the end. So the cost depends on how many operations overlap, not on how many
+there are.
 
 Ten rules keep the set small. Each is safe because any linearization can be rearranged into one that obeys the rule.
 
-  1. *Observers go first.* An observer is placed as soon as the state satisfies it. It changes nothing, so moving it
-     there disturbs no other action.
-  2. *Dead states are merged.* A state is dead if no remaining action needs it. All dead states behave alike.
-  3. *No stranding.* A configuration does not leave a state that an action still needs, unless another action can
-     produce that state again.
-  4. *Hidden writes go in groups.* A write is hidden if it is overwritten before any action sees it. It can stand
-     directly before the overwriting write, in any order with other hidden ones, so it is placed only in such a group.
-     It need not be hidden now if another unplaced write must return before it: hiding it before that one is as good.
-     So groups are formed in the order of deadlines, and only up to the first return of a write not yet invoked.
-     The returning action is never hidden: it is placed by itself, and what overwrites it is placed later. A write of a
-     value that occurs once is hidden together with its readers and the cas that follow from it (``Hiding``).
-     A delete that found a value can hide any write except one that leaves the key absent.
-  5. *Dead writes are hidden at once*, unless a SEES_NOT or ENDS remains. Only those could still need such a write.
-  6. *Equivalent actions keep their order.* Of open actions that do the same, the one with the earliest deadline is
-     placed first, and those of unknown outcome last.
-  7. *Unknown outcomes must be seen.* An action of unknown outcome is placed only if the next placed action sees its
-     result. Otherwise it might as well not have happened.
-  8. *Dominated configurations are dropped.* With the same state and the same known changes placed, a configuration
-     is at least as good if it has used fewer actions of unknown outcome and placed more observers. By rule 4, so is
-     one that has placed one hideable write less, if another unplaced write must return before that one.
-  9. *No way back.* A growing value does not enter a dead state while a read remains and no overwrite does.
-  10. *Values must last.* A value that occurs once stays until the last action that needs it has begun. So it is not
-      written until everything that must end before then is placed (``problem.Stays``).
+- Rule 1, *observers go first*. An observer is placed as soon as the state satisfies it. It changes nothing, so placing
+  it early disturbs no other action.
+- Rule 2, *dead states are merged*. A state is dead if no remaining action needs it. All dead states behave alike.
+- Rule 3, *no stranding*. A state that an action still needs is not overwritten, unless another action can produce that
+  state again.
+- Rule 4, *hidden writes go in groups*. Hidden writes are placed only as a group, directly before the write that
+  overwrites them, and their order within the group does not matter. A write need not be hidden now if another unplaced
+  write has an earlier deadline, because it can be hidden before that write instead. So groups are formed in the order
+  of deadlines, and only up to the first return of a write that is not yet invoked. The returning action itself is never
+  hidden: it is placed alone, and any write that overwrites it is placed later. A write of a unique value is hidden
+  together with the reads and cas operations that depend on it (``Hiding``). A delete that found a value can hide any
+  write except one that leaves the key absent.
+- Rule 5, *dead writes are hidden at once*. This applies to a write of a dead state, unless a SEES_NOT or ENDS action
+  remains. Only those could still need such a write.
+- Rule 6, *equivalent actions keep their order*. Of open actions with the same effect, the one with the earliest
+  deadline is placed first, and those of unknown outcome last.
+- Rule 7, *unknown outcomes must be seen*. An action of unknown outcome is placed only if the next placed action sees
+  its result. Otherwise it might as well not have happened.
+- Rule 8, *dominated configurations are dropped*. Take two configurations with the same state and the same known changes
+  placed. One dominates the other if it has used fewer actions of unknown outcome and placed more observers. By rule 4,
+  a configuration also dominates one that has hidden one more write, if it can still hide that write before another
+  unplaced write with an earlier deadline.
+- Rule 9, *no way back*. A value that only grows, such as a list, does not enter a dead state if a read remains but no
+  overwrite does.
+- Rule 10, *values must last*. A unique value must stay until the last action that needs it has begun. So it is not
+  written until all other actions that end before that moment are placed (``problem.Stays``).
 """
 
 from __future__ import annotations
@@ -51,12 +58,13 @@ NOTHING: Final = -1
 
 
 class Hideable(NamedTuple):
-    """A write in progress that may be *hidden*, which means overwritten before any action sees its value.
+    """An unfinished write that the search may *hide*, which means ordering it so that it is overwritten unseen.
 
-    ``mask`` has the bits of the write and of the actions that are hidden along with it. They must all take effect by
-    the position ``due`` in the history. ``latest`` is the position by which some overwrite that is not yet invoked must
-    take effect. If ``latest`` is not after ``due``, the write can be hidden before that overwrite instead of now.
-    ``hidden`` is the state that the write produces if a reader may still need that state, and otherwise NOTHING.
+    - ``mask``: the bits of the write and of the actions that are hidden along with it.
+    - ``due``: the position in the history by which these actions must take effect.
+    - ``latest``: the position by which some future overwrite must take effect. If it is not after ``due``, the write
+      need not be hidden now, because it can be hidden before that overwrite.
+    - ``hidden``: the state that the write produces if a read may still need that state, and otherwise NOTHING.
     """
 
     due: int
@@ -67,16 +75,17 @@ class Hideable(NamedTuple):
 
 
 class Hiding:
-    """The writes in progress that the search may *hide* when it processes the return of one action.
+    """The unfinished writes that the search may *hide* when it processes the return of one action.
 
-    To hide a write is to order it directly before a write that overwrites it. This implements rules 4 and 5 of the
-    module docstring. A write of a value that occurs once is hidden together with its *block*: the reads of that value,
-    the chain of compare-and-set operations that start from it, and the reads of their results. That is possible once
-    all of them have been invoked. ``together`` maps such a value to the bit mask of its block.
+    To hide a write is to order it directly before a write that overwrites it (rules 4 and 5 of the module docstring). A
+    write of a unique value is hidden together with its *block*. The block consists of the reads of that value, the
+    chain of cas operations that start from it, and the reads of their results. All of them must have been invoked.
 
-    ``free`` is the mask of the actions that can be hidden without ruling out any order. ``rows`` has the other hideable
-    writes, sorted by ``due``. ``over`` has the actions in progress that certainly took effect and can hide others,
-    sorted, as (due, bit, whether the action can also hide a write that leaves the key absent).
+    - ``together``: maps each unique value to the bit mask of its block.
+    - ``free``: the mask of the actions that can be hidden without ruling out any order.
+    - ``rows``: the other writes that can be hidden, sorted by deadline (``due``).
+    - ``over``: the unfinished actions that certainly took effect and can overwrite others. It is a sorted list of
+      (deadline, bit, whether the action can also overwrite an absent key).
     """
 
     def __init__(
@@ -122,10 +131,10 @@ class Hiding:
 
 
 def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
-    """Return the bit mask of the actions that must be hidden along with the write of the state ``given``.
+    """Return the bit mask of the reads and cas operations that depend on the write of the state ``given``.
 
-    These actions are the state's *block* (see ``Hiding``). Return 0 if the state has no block, or if a member of the
-    block is not yet invoked.
+    If that write is overwritten at once, these actions must be ordered along with it (they are its *block*, see
+    ``Hiding``). Returns 0 if the state has no block, or if a member of the block is not yet invoked.
     """
     stays = problem.stays
     if stays is None or not problem.final or stays.until[given] > moment:
@@ -137,33 +146,39 @@ def _block(problem: Problem, bits: list[int], moment: int, given: int) -> int:
 
 
 Move = tuple[int, int, int]
-"""The result of appending an action to the linearization: (new state, mask of placed actions, observer mask).
+"""The result of appending one action to a partial linearization, as three integers.
 
-A write may be placed next only if some action has seen the new state, since otherwise that write would hide the state
-(rule 4 of the module docstring). The observers (read-only actions) in the third field do not count as seeing the state.
-If the third field is ALWAYS_SEEN, a write may follow in any case.
+The first is the new state, and the second is the bit mask of the actions that have taken effect.
+
+The third controls whether a write may come next. Normally a write may come next only if some action has seen the new
+state, because overwriting an unseen state is handled separately (rule 4 of the module docstring). The third integer is
+the mask of the reads that do not count as having seen the state. The special value ALWAYS_SEEN allows a write in any
+case.
 """
 ALWAYS_SEEN: Final = -1
 Row = tuple[int, int, int, int, bool, int]
-"""An action that may come next in the linearization, in a given state.
+"""An action that may come next in the linearization, in a given state. The fields are, in order:
 
-The fields are the action's bit, the mask of the equivalent actions that must go first (rule 6 of the module docstring),
-the action's index, the state after it, whether it certainly took effect, and the mask of the actions that must have
-taken effect by then (rule 10).
+- The action's bit.
+- The mask of the equivalent actions that must go first (rule 6 of the module docstring).
+- The action's index.
+- The state after the action.
+- Whether the action certainly took effect.
+- The mask of the actions that must have taken effect before it (rule 10).
 """
 IMPOSSIBLE: Final = -1
 """The value that ``Moves._placed_before`` returns for a state that must not be produced yet."""
 
 
 class Moves:
-    """Computes which actions may come next in the linearization, when the action ``goal`` returns.
+    """Computes which actions may come next in the linearization, while the search handles the return of ``goal``.
 
-    An instance is used for one return only. It caches the results that are the same for all configurations (candidate
-    linearizations), and those that depend only on the state.
+    An instance is used for one return event only. The search asks it about many partial linearizations, so it caches
+    the results that are the same for all of them, or that depend only on the state.
 
-    ``open_`` has the state-changing actions in progress as sorted (deadline, index) pairs, and ``observers`` has the
-    read-only actions in progress. ``bits`` maps an action to its bit. ``now`` maps a state to itself, or to DEAD if no
-    remaining action needs that state.
+    ``open_`` has the unfinished writing actions as sorted (deadline, index) pairs, and ``observers`` has the unfinished
+    read-only actions. ``bits`` maps an action to its bit. ``now`` maps a state to itself, or to DEAD if no remaining
+    action needs that state.
     """
 
     def __init__(
@@ -192,8 +207,8 @@ class Moves:
     def of(self, state: int, mask: int, overwritable: bool) -> list[Move]:
         """Return the possible next steps from ``state``, given the ``mask`` of the actions that have taken effect.
 
-        ``overwritable`` says whether an unconditional write (``SETS``) may come next. It is false if that write would
-        overwrite the result of the last action unseen, because ``_overwrites`` tries that order as a group (rule 4 of
+        ``overwritable`` says whether an unconditional write (``SETS``) may come next. It is false if no action has seen
+        ``state`` yet. Orders in which a state is overwritten unseen are generated by ``_overwrites`` instead (rule 4 of
         the module docstring).
         """
         kinds = self._problem.kind
@@ -249,7 +264,10 @@ class Moves:
         return rows
 
     def _placed_before(self, state: int) -> int:
-        """Return the mask of the actions that must be placed before this state is produced (rule 10)."""
+        """Return the bit mask of the actions that must take effect before ``state`` is written.
+
+        See rule 10 of the module docstring. Returns IMPOSSIBLE if the state must not be written yet.
+        """
         stays = self._problem.stays
         if stays is None or stays.until[state] < self._moment:
             return 0
@@ -278,10 +296,11 @@ class Moves:
     # ---- overwriting
 
     def _overwrites(self, known: bool, state: int, mask: int, after: int, first: int, moves: list[Move]) -> None:
-        """Add to ``moves`` the steps that apply an unconditional write (``SETS``).
+        """Add to ``moves`` the steps that apply one unconditional write (``SETS``), which produces the state ``after``.
 
-        There is one step for each possible group of writes that it overwrites unseen (rules 4 and 5 of the module
-        docstring). ``mask`` already includes the bit of the unconditional write.
+        Other unfinished writes may be ordered directly before this write, so that no read sees them. There is one step
+        for each possible group of such writes (rules 4 and 5 of the module docstring). ``mask`` already includes the
+        bit of the unconditional write.
         """
         problem = self._problem
         together = self._hiding.together.get(after, 0)
@@ -319,10 +338,10 @@ class Moves:
             groups.append((group, position + 1))
 
     def _leads_back(self, after: int, state: int) -> bool:
-        """Whether incremental updates (``STEPS``) may turn the state ``after`` back into the overwritten ``state``.
+        """Whether appends or increments (``STEPS``) may turn the state ``after`` back into ``state``.
 
-        If so, ``state`` may be overwritten although an action still needs it: rule 3 of the module docstring does not
-        apply.
+        If so, the search may overwrite ``state`` with ``after`` even though some action still needs ``state``. This is
+        an exception to rule 3 of the module docstring.
         """
         precedes = self._problem.model.precedes
         values = self._problem.values
@@ -363,8 +382,10 @@ class Search:
         self._configurations: set[Configuration] = self._begin()
 
     def _begin(self) -> set[Configuration]:
-        """Return the search's initial configurations, and mark as invoked the actions that have taken effect
-        in them.
+        """Return the search's initial configurations (candidate states).
+
+        An initial configuration may include the effect of unfinished actions. Those actions are registered as invoked
+        here.
         """
         problem = self.problem
         used = {index for _, indices in problem.initial for index in indices}
@@ -405,9 +426,9 @@ class Search:
         return len(self._configurations)
 
     def reached(self) -> list[Start]:
-        """Return the configurations (candidate states) at the end of the searched part of the history.
+        """Return the configurations (candidate states) that are possible at the point where this search has stopped.
 
-        They have the form from which the search of a later part can start.
+        They can be passed as ``initial`` to a search of the rest of the history.
         """
         problem = self.problem
         open_ = [
@@ -498,10 +519,12 @@ class Search:
         return Hiding(self.problem, self._open, self._bit, self._now, self.position, self._prospects.negatives)
 
     def _without_needless_hiding(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Drop each configuration that differs from another only in having hidden one more group of writes.
+        """Drop the configurations (candidate states) that have overwritten a group of writes earlier than necessary.
 
-        A write is hidden if it is overwritten before any action sees it. The other configuration can still hide that
-        group later, before a pending overwrite that has an earlier deadline. See rules 8 and 4 of the module docstring.
+        A write is *hidden* if it is overwritten before any action sees it. Suppose that two configurations are equal,
+        except that the first has already hidden one more group of writes. The first is redundant if the second can
+        still hide that group later, before a pending write with an earlier deadline. See rules 8 and 4 of the module
+        docstring.
         """
         if all(self._bit[index] == returned for _, index in self._open):
             return configurations
@@ -524,9 +547,11 @@ class Search:
         return kept
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
-        """Return the configurations without those that another one dominates (rule 8 of the module docstring).
+        """Remove each configuration (candidate state) that is redundant because another one allows all the same
+        futures.
 
-        ``returned`` is the bit of the action that has just returned. It must not be set in any of the configurations.
+        See rule 8 of the module docstring. ``returned`` is the bit of the action that has just returned. It must not be
+        set in any of the configurations.
         """
         unknown = self._prospects.unknown
         observers = self._prospects.observers & ~returned
@@ -564,11 +589,14 @@ class Search:
             done.add((after, mask | self._prospects.satisfied(after)))
 
     def _place(self, starts: list[Configuration], index: int, done: set[Configuration]) -> bool:
-        """Apply the actions in progress in every allowed order that ends with the returning action ``index``.
+        """Extend each configuration (candidate state) in ``starts`` until the returning action ``index`` has taken
+        effect.
 
-        The search begins at the configurations in ``starts``, and adds the resulting ones to ``done``. Return False if
-        there are too many configurations. Those that have used fewer actions of unknown outcome are continued first, so
-        that the others can be dropped as dominated (rule 8 of the module docstring).
+        Other unfinished actions may be applied first, in every allowed order. The resulting configurations are added to
+        ``done``. Returns False if there are too many.
+
+        Configurations that have used fewer actions of unknown outcome are extended first, so that the others can be
+        dropped as redundant (rule 8 of the module docstring).
         """
         goal = self._bit[index]
         unknown = self._prospects.unknown

@@ -1,16 +1,18 @@
 """Searches for a serial order of transactions over registers.
 
 It works like the module ``search``: it goes through the events in order, and keeps every possible configuration. Here a
-configuration is the values of all keys, together with the open transactions that are *placed* (have taken effect).
+configuration is the values of all keys, together with the unfinished transactions that are *placed* (have taken
+effect).
 
-Reads of registers do not reveal the order of the writes, so no algorithm is quicker than a search. These rules keep it
-small. Each is safe because any valid order can be rearranged into one that obeys it:
+A search is needed because, unlike reads of lists, reads of registers do not reveal the order of the writes. The
+following rules keep the search small. Each is safe because any valid order can be rearranged into one that obeys it:
 
-- A transaction that only reads is placed as soon as it can be.
-- Before a returning transaction, only those are placed that share keys with it, directly or through others.
-- A value is not overwritten while a transaction must still read it and none can write it again.
-- All values that are never read count as one.
-- A key leaves the state when its last reader has returned.
+- A read-only transaction is placed as soon as its reads match the state.
+- When a transaction returns, other transactions are placed before it only if they share keys with it, directly or
+  through further transactions.
+- A value is not overwritten if a transaction must still read it and no transaction can write it again.
+- All values that are never read are treated as the same value.
+- A key is dropped from the state when its last reader has returned.
 """
 
 from __future__ import annotations
@@ -24,9 +26,9 @@ from dkv_harness.checker.transactions import UNREAD
 from dkv_harness.checker.verdicts import Outcome
 
 STEP_COST = 5
-"""The number of search steps that are counted for visiting one configuration.
+"""The number of search steps that one visited configuration (candidate state) counts as.
 
-A visit here costs this many times as much as a visit in the module ``search``.
+A visit here takes this many times as long as one in the module ``search``, which counts as one step.
 """
 Element = tuple[Any, Any]
 """A key and one of its values."""
@@ -35,7 +37,10 @@ State = tuple[Any, ...]
 Configuration = tuple[State, int]
 UNREAD_VALUE = object()
 ANYTHING = object()
-"""Placeholders in a state. UNREAD_VALUE is any value that is never read; ANYTHING is an unknown initial value."""
+"""The placeholder in a state for a key's unknown initial value.
+
+Another placeholder, UNREAD_VALUE, stands for any value that is never read.
+"""
 
 
 class Serial:
@@ -202,7 +207,9 @@ class Serial:
         return near
 
     def _with_reads_placed(self, configuration: Configuration) -> Configuration:
-        """Return the configuration with each read-only transaction marked as done whose reads match its state."""
+        """Return the search ``configuration`` after applying every read-only transaction whose reads match
+        its state.
+        """
         state, mask = configuration
         for index, bit in self._bit.items():
             if not mask & bit and self._reads_only[index] and self._apply(state, index) == state:

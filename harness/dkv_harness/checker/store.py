@@ -1,15 +1,16 @@
 """The store model: conditional transactions (compare, then, else), scans and deletions, with all keys as one object.
 
-Four rules keep the search small:
+Four rules keep the search for a linearization small:
 
 - Keys that are never read or compared are left out.
-- Values that no condition tells apart count as one.
-- A transaction of unknown outcome whose value was read has happened by the end of that read.
-- A value that is written once is not overwritten while an operation still has to read it.
+- Values are treated as equal if no condition distinguishes them.
+- If a value of a transaction of unknown outcome was read, that transaction has taken effect by the end of the read.
+- A value that is written only once is not overwritten while an operation still has to read it.
 
-To explain a violation, as many operations as possible are *excused*. The answer of an excused operation is ignored, and
-it may do the writes of its branch (of either branch, if its outcome is unknown) at any moments while it runs, or not at
-all. That only permits more orders, so the remaining operations contradict each other whatever the excused ones did.
+To explain a violation, as many operations as possible are *excused*, and the rest are shown. An excused operation's
+answer is ignored. Each of its writes may happen at any moment while it runs, or not at all. If its outcome is unknown,
+this applies to the writes of both branches. Excusing an operation only permits more orders. So the remaining operations
+contradict each other, whatever the excused ones did.
 """
 
 from __future__ import annotations
@@ -32,15 +33,15 @@ from dkv_harness.history.requests import SINGLE, WIDE
 
 TRIAL_STEPS_MAX = 100_000
 EXPLANATION_STEPS_MAX = 1_500_000
-"""The step limits for explaining a violation, which keep an explanation to a few seconds at most.
+"""The total limit on search steps for explaining a violation. It keeps an explanation to a few seconds at most.
 
-Each *trial* searches whether the violation remains if the answers of some operations are ignored. ``TRIAL_STEPS_MAX``
-limits one trial, and ``EXPLANATION_STEPS_MAX`` all trials together. If a trial reaches its limit, the operations that
-it tried to ignore stay in the explanation.
+The explanation is minimized in *trials*. Each trial checks whether the violation remains if the answers of some
+operations are ignored, and is limited to ``TRIAL_STEPS_MAX`` steps. If a trial reaches that limit, these operations
+stay in the explanation.
 """
 CLAUSES_MAX = 3
 KEYS_A_STEP = 50
-"""Copying a state of this many keys costs about as much as the rest of a step of the search."""
+"""The number of keys in a state that counts as one extra search step, because copying them takes about as long."""
 State = tuple[Any, ...]
 Programs = Mapping[Operation, Sequence[Program]]
 
@@ -48,8 +49,8 @@ Programs = Mapping[Operation, Sequence[Program]]
 def _is_whole(operations: Iterable[Operation]) -> bool:
     """Whether all operations of the history act on a single store, so that all keys must be checked together.
 
-    Otherwise the history covers several separate stores, and the ``key`` field of each transaction, scan or prefix
-    deletion names its store. Raises HistoryError if only some operations name a store.
+    A history may instead cover several independent stores. In that case, the ``key`` field of each transaction, scan or
+    prefix deletion is the name of its store. Raises HistoryError if only some of these operations name a store.
     """
     found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
@@ -107,8 +108,8 @@ class Store(Machine):
         return outcome is Outcome.NOT
 
     def _minimal_program(self, kept: Programs, operation: Operation) -> Program:
-        """Return the operation's ``Program`` (its writes and checks) without the checks that the violation does not
-        need.
+        """Return the operation's ``Program`` (its checks and writes), keeping only the checks that cause the
+        violation.
         """
         (program,) = kept[operation]
 
@@ -172,9 +173,9 @@ def _needs(program: Program) -> Iterator[Put]:
 
 
 class _Layout:
-    """Defines the search's state as a tuple, with one slot for each key that some condition checks.
+    """The layout of the search's state: a tuple with one element for each key that some condition checks.
 
-    Values that all conditions treat alike are replaced by one representative.
+    If no condition distinguishes several values of a key, they are all stored as the same representative value.
     """
 
     def __init__(self, programs: Programs) -> None:

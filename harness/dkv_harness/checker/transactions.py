@@ -19,7 +19,10 @@ WRITES = ("w", "write")
 
 
 class Micro(NamedTuple):
-    """One micro-operation of a transaction. ``f`` is r, w or append. A read's ``value`` may be UNREAD."""
+    """One read, write or append within a transaction. ``f`` is "r", "w" or "append".
+
+    A read's ``value`` is UNREAD if its result is unknown.
+    """
 
     f: str
     key: Any
@@ -28,7 +31,7 @@ class Micro(NamedTuple):
 
 @dataclass(frozen=True)
 class _Unread:
-    """The type of UNREAD, which is the result of each read in a transaction of unknown outcome."""
+    """The type of UNREAD, the placeholder for the results of the reads in a transaction of unknown outcome."""
 
 
 UNREAD = _Unread()

@@ -15,7 +15,11 @@ ADVICE = (
 
 
 class Outcome(IntEnum):
-    """The status of a search. NOT means not linearizable, and TOO_WIDE that it gave up for lack of memory."""
+    """The status of a search for a linearization.
+
+    NOT means that the history is not linearizable. TOO_WIDE means that the search gave up because it needed too much
+    memory.
+    """
 
     RUNNING = 0
     LINEARIZABLE = 1

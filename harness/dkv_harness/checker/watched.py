@@ -1,11 +1,11 @@
 """The watch model: a register whose watchers receive each change once, in the order in which the changes took effect.
 
 A ``watch`` operation returns the next values that its process received, with null for a deletion. A watcher may lag
-behind. The state is the register's value and the number of its changes, and the n-th change must be the n-th that
-watchers received.
+behind. The model's state is the register's value, and the number of changes so far. The n-th change of the register
+must equal the n-th value that each watcher received.
 
-This model is for histories that contain ``watch`` operations. The watchers of a chaos run are not part of the history;
-the module ``watches`` checks those, using the revisions that they receive.
+This model is only for histories that contain ``watch`` operations. A chaos run does not record its watchers in the
+history. The module ``watches`` checks those, using the revisions that they receive.
 """
 
 from __future__ import annotations

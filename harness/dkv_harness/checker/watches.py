@@ -24,11 +24,11 @@ from dkv_harness.history.records import Check, Validity
 NAME = "watches"
 WRITES = ("write", "cas")
 BEHIND_S = 15
-"""The maximum time for which a watcher may fail to receive an acknowledged change.
+"""The maximum time that a watcher may take to receive an acknowledged change.
 
-Only the seconds in which the cluster made progress are counted. Without pings, dkv needs 4 s to detect that a node is
-cut off, or 9 s to detect that a connection is silent. The client may then spend 5 s on another node that cannot serve
-it either.
+Only the seconds in which the cluster made progress are counted. The limit allows for a switch to another node. Without
+pings, dkv needs 4 s to detect that a node is cut off, or 9 s to detect that a connection is silent. The client may then
+lose another 5 s on a node that cannot serve it either.
 """
 
 
@@ -86,13 +86,14 @@ def judge(watchers: Sequence[Watcher], operations: Iterable[Operation]) -> Check
 
 
 def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sharded: bool) -> list[int]:
-    """Return, sorted, the seconds of the run in which the cluster made progress.
+    """Return the whole seconds since the run's start in which the cluster made progress, in ascending order.
 
-    A second counts if a write was acknowledged in it, and one of the nodes in ``reached`` (those that the client can
-    reach) answered. So a watcher is not blamed for an outage or an overloaded machine.
+    A watcher's lag is counted only in these seconds, so that it is not blamed for an outage or an overloaded machine. A
+    second is included if a write was acknowledged in it, and if one of the nodes in ``reached`` (those that the client
+    can reach) answered in it.
 
-    In a sharded cluster, one Raft group may be down while the others continue. There, a second does not count if it
-    overlaps an unsuccessful write. A compare-and-set that failed only because of a mismatch is not such a write.
+    In a sharded cluster, one Raft group may be down while the others continue. So a second is then also excluded if a
+    write that did not succeed was in progress. A cas that failed only because of a mismatch does not exclude it.
     """
     written = set[int]()
     served = set[int]()
@@ -153,7 +154,8 @@ def _unordered(heard: Sequence[Heard]) -> str:
 def _unexplained(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
     """Describe the first watch event in ``heard`` that contradicts the operations in ``done``, or return "".
 
-    Such an event has a value that was never written or whose write was refused, or it arrived twice or out of order.
+    An event is contradictory if its value was never written, if its write was refused, or if it arrived twice or out of
+    order.
     """
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
     begun_last = -1

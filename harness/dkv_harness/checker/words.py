@@ -70,7 +70,10 @@ def answerer(operation: Operation) -> str:
 
 
 def interval(earlier: Operation, later: Operation) -> str:
-    """Format the gap between two operations with a trailing space, as in ``"40 ms "``. Empty if there is no gap."""
+    """Format the time from the end of ``earlier`` to the start of ``later``, such as ``"40 ms "``.
+
+    The text ends with a space. It is empty if there is no gap between the operations.
+    """
     if earlier.return_s is None or later.invoke_s <= earlier.return_s:
         return ""
     gap_ms = (later.invoke_s - earlier.return_s) * 1000

@@ -1,16 +1,18 @@
-"""Checks registers whose values are written once, in n log n however many operations overlap (Gibbons, Korach 1997).
+"""Checks registers whose values are all unique, in O(n log n) however many operations overlap (Gibbons, Korach 1997).
 
-A *cluster* is a write, the chain of cas that start from its value, and the reads of all these values. In any
-linearization the operations of a cluster are consecutive, in the order that the chain gives. So a linearization is an
-order of clusters. Cluster A must precede cluster B (A → B) exactly if A's first return lies before B's last invocation.
+A *cluster* is a write, the chain of cas operations that start from its value, and the reads of all these values. In any
+linearization, the operations of a cluster are consecutive and follow the chain. So a linearization is just an order of
+clusters. Cluster A must precede cluster B (written A → B) exactly if A's first return lies before B's last invocation.
 The span between a cluster's first return and its last invocation is its *zone*.
 
-The history is linearizable exactly if each cluster is in order and no two clusters must each precede the other. Longer
-cycles need no check, because each contains a cycle of two:
+The history is linearizable exactly if two conditions hold: the order within each cluster agrees with real time, and no
+two clusters must each precede the other. Longer cycles need no check, because each of them contains a cycle of two
+clusters:
 
-- A → B and C → D imply A → D or C → B, which shortens any cycle of four or more.
-- Suppose that A → B → C → A contains no cycle of two. Then B ↛ A, so A's last invocation is not after B's first return.
-  Going on round the cycle in this way, some return would lie before itself.
+- A → B and C → D imply A → D or C → B. This shortens any cycle of four or more clusters.
+- Suppose that A → B → C → A contains no cycle of two. Then B → A is false, so A's last invocation is not after B's
+  first return. The same holds for the other two pairs. Together these imply that some return lies before itself, which
+  is impossible.
 
 An operation of unknown outcome took effect if its value was seen, and is left out otherwise.
 """
@@ -33,8 +35,8 @@ BEGINNING = -1
 class _Cluster:
     """A write, the chain of compare-and-set operations that start from its value, and the reads of these values.
 
-    Each action is stored with its rank, which is its position in that chain. The class also keeps the earliest return
-    and the latest invocation among the actions.
+    In a linearization, these actions must be consecutive. Each is stored with its rank, which is its position in the
+    chain. The class also keeps the earliest return and the latest invocation among the actions.
     """
 
     first_return: int
@@ -48,9 +50,10 @@ class _Cluster:
 
 
 def applies(model: Model, actions: Sequence[Action]) -> bool:
-    """Whether ``linearizable`` can decide this key.
+    """Whether the fast algorithm ``linearizable`` can be used for this key's history.
 
-    The key must have only reads, writes and cas. No value may be written twice, and the initial value not at all.
+    The history must have only reads, writes and cas operations. No value may be written twice, and the initial value
+    must never be written.
     """
     if any(action.kind not in (Kind.SEES, Kind.SETS, Kind.SWAPS) for action in actions):
         return False
@@ -87,7 +90,10 @@ def linearizable(model: Model, actions: Sequence[Action]) -> bool:
 
 
 def _happened(initial: Any, makers: dict[Any, Action], actions: Sequence[Action]) -> list[Action] | None:
-    """Return the changes that certainly took effect, or None if an action found a value that nothing produces."""
+    """Return the writes and cas operations that certainly took effect.
+
+    Returns None if an action saw a value that no action writes.
+    """
     happened = [action for action in actions if action.known]
     certain = set(happened)
     for action in happened:  # The list grows during the loop.
@@ -144,9 +150,10 @@ def _in_order(cluster: _Cluster) -> bool:
 
 
 def _can_be_ordered(clusters: Sequence[_Cluster]) -> bool:
-    """Whether the ``clusters`` (writes, each with the actions that depend on it) can be ordered in real time.
+    """Whether the ``clusters`` can be put into an order that agrees with real time.
 
-    They can unless there are two clusters that must each precede the other.
+    A cluster is a write together with the reads and cas operations that depend on it. An order exists unless two
+    clusters must each precede the other.
     """
     zones = [(cluster.first_return, cluster.last_invocation) for cluster in clusters]
     forward = sorted(zone for zone in zones if zone[0] < zone[1])

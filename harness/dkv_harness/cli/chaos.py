@@ -42,7 +42,7 @@ PLANNED = (
 )
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 VARIED = ("duration_s", "faults", "workload", "rate")
-"""The options whose usual defaults are not used if ``--budget`` is given, so that they can vary between runs."""
+"""The options that ``--budget`` varies between runs unless the user gives them. Their usual defaults do not apply."""
 HEADINGS = {
     "How long": "--budget --time --seed --seeds --known",
     "Cluster": "--system --nodes --groups --replicas --setting --node-command --port-offset",
@@ -51,7 +51,7 @@ HEADINGS = {
     "Faults": "--faults --episodes --every --lasting --network --fuse --writeback",
     "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",
 }
-"""The headings of the help, with their options. The rest follow under "Other options"."""
+"""The section headings in the command's help, each with its options. Unlisted options go under "Other options"."""
 FAMILY_HELP = {
     "kill": "Kill or stop nodes, and restart them",
     "pause": "Freeze nodes with SIGSTOP",
@@ -74,7 +74,7 @@ RATE_MAX = 100_000.0
 EVERY_S_MIN = 0.1
 """The shortest ``--every``. Injecting a fault and checking its effect takes about this long."""
 LASTING_S_MIN = 0.2
-"""The shortest ``--lasting``. No plan has shorter faults."""
+"""The minimum value of ``--lasting``, the duration of a fault. Generated plans never have shorter faults."""
 SEEDS_MAX = 100_000
 """The most seeds in one command. More would take weeks."""
 BEGAN = "DKV_HARNESS_BEGAN_S"
@@ -102,7 +102,7 @@ class Age(Time):
 
 
 class ChaosCommand(click.Command):
-    """A command whose help has the options in groups, and then the names of all workloads and faults."""
+    """The click class of ``chaos``. Its help groups the options under headings, and lists all workloads and faults."""
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         from dkv_harness.faults.catalog import KINDS  # Imported late, so that the other subcommands start quickly.
@@ -124,7 +124,11 @@ class ChaosCommand(click.Command):
 
 
 def _in_lines(summary: str, names: list[str]) -> str:
-    """Wrap names for the help. Click would break them at their hyphens, unless the text begins with a backspace."""
+    """Format ``summary`` and the wrapped ``names`` as a paragraph of the command's help.
+
+    The paragraph begins with a backspace character, which tells click not to rewrap it. click would break the names at
+    their hyphens.
+    """
     return f"\b\n{summary}:\n" + textwrap.fill(", ".join(names), 64, break_on_hyphens=False)
 
 
@@ -362,9 +366,9 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
 
 def _refuse_what_a_plan_holds(context: click.Context) -> None:
-    """Raise click.UsageError if ``--replay`` or ``--shrink`` is combined with an option that it would ignore.
+    """Raise click.UsageError if ``--replay`` or ``--shrink`` is combined with an option such as ``--nodes``.
 
-    Both take these options from the recorded plan of the run.
+    Both commands take such options from the run's recorded plan, so a value on the command line would be ignored.
     """
     given = [name for name in ("replay", "shrink") if context.params[name] is not None]
     if len(given) > 1:

@@ -48,9 +48,10 @@ PROMISES = (
 
 
 def _model(context: click.Context, parameter: click.Parameter, name: str | None) -> str | Model | None:
-    """Resolve ``--model`` to the name of a built-in model, or to a user's model.
+    """Resolve ``--model`` to the name of a built-in model, or to a model that the user has written.
 
-    A user's code is imported only if the command line names it, never because a history file's header does.
+    A user's model is imported only if it is named on the command line. A history file's header can never cause code to
+    be imported.
     """
     if name is None or name in MODELS:
         return name

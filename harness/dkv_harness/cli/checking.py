@@ -32,9 +32,9 @@ from dkv_harness.runtime.terminal import clean, table
 
 WORDS = {Validity.VALID: "linearizable", Validity.INVALID: "NOT linearizable", Validity.UNKNOWN: "unknown"}
 KEYS_SHOWN_MAX = 20
-"""The table of keys lists all keys that are not valid, and then valid keys until it has this many rows.
+"""The number of rows up to which valid keys are added to the table of keys.
 
-The remaining valid keys are only counted.
+Keys that are invalid or undecided are always listed. The valid keys that do not fit are only counted.
 """
 
 
@@ -83,7 +83,7 @@ def _outcome(operation: Operation) -> str:
 
 
 SPACE_S = 0.001
-"""The interval at which events are drawn if the history has no times."""
+"""The time between two consecutive events in a drawing of a history that has no timestamps."""
 TIMELESS = Assumption(
     name="times",
     held=False,
@@ -114,9 +114,9 @@ IN_DIRECTORIES = ("history.jsonl", "history.edn", "history.txt")
 class FileVerdict:
     """The result of checking one history file.
 
-    If the file could not be parsed, ``judgement`` is None and ``trouble`` is the error message. ``doubt`` is the reason
-    why the verdict is unknown although every key was decided. If ``--promise`` named a consistency model, the verdict
-    comes from ``assessment``.
+    If the file could not be parsed, ``judgement`` is None and ``trouble`` is the error message. ``doubt`` is set if
+    every key has a result but the file's verdict is still unknown, and gives the reason. If ``--promise`` named a
+    consistency model, the verdict comes from ``assessment``.
     """
 
     path: str
@@ -295,7 +295,10 @@ def _from_the_start(operations: Sequence[Operation]) -> Callable[[Operation], Op
 
 
 def _spaced(operation: Operation) -> Operation:
-    """Return the operation with invented times: SPACE_S times the positions of its events in the history."""
+    """Return the operation with made-up times, for drawing a history that has no timestamps.
+
+    Each time is the event's index in the history, multiplied by SPACE_S.
+    """
     end_s = None if operation.returned == NEVER else operation.returned * SPACE_S
     return replace(operation, invoke_s=operation.invoked * SPACE_S, return_s=end_s)
 

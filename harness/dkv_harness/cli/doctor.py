@@ -1,11 +1,13 @@
 """``dkv-harness doctor``: tries every kind of fault on a small real cluster, and reports which work on this machine.
 
-A kind *works* if it was injected by the preferred means and had an effect. It has a *substitute* if links were cut by
-the hook in dkv's own transport, because the kernel's packet filter is unavailable. Otherwise it is *not available*,
-with a reason.
+Each kind gets one of three results:
 
-Kinds that end processes are tried together, each on its own node, to save restarts. It does not matter here that the
-cluster loses its majority. The last faults are not healed, because the cluster is thrown away.
+- *Works*: it was injected by the preferred mechanism, and had an effect.
+- *Substitute*: the kernel's packet filter is unavailable, so links were cut by a hook in dkv's own transport.
+- *Not available*, with a reason.
+
+The kinds that end a process are tried together, each on its own node, to save restarts. The cluster may lose its
+majority as a result, which does not matter here. The last faults are not healed, because the cluster is thrown away.
 """
 
 from __future__ import annotations
@@ -41,18 +43,18 @@ READY_S = 20.0
 """The timeout for all nodes to serve again after their restart."""
 EFFECT_S = 15.0
 EFFECT_POLL_S = 0.1
-"""The timeout for a fault to take effect (EFFECT_S), and the interval at which that is checked (EFFECT_POLL_S).
+"""The interval at which ``doctor`` checks whether a fault has taken effect. EFFECT_S is the timeout for that.
 
-A fault takes effect only when a message, a write or a crash point runs into it. On a busy machine that may have to wait
-for an election.
+A fault takes effect only when the node sends a message, writes to disk or reaches a crash point. On a busy machine,
+that may not happen until after an election.
 """
 LASTS_S = 0.1
 """The planned duration of every fault that ``doctor`` tries. It matters only for faults that act repeatedly."""
 RELAY_DELAY_S = 0.001
 BELOW_TABLE = (Family.CLIENTS, Family.RESETS)
-"""The fault families that ``Doctor`` does not try, and whose results are printed below the main table.
+"""The families of faults that are tried by ``examine_relay`` and ``examine_reset``, and not by ``Doctor``.
 
-``examine_relay`` and ``examine_reset`` try them separately. The command does not fail if a machine cannot inject them.
+Their results are printed below the main table. The command does not fail if a machine cannot inject them.
 """
 
 CUTS = tuple(name for name, kind in KINDS.items() if kind.family is Family.PARTITION)
@@ -78,8 +80,9 @@ QUICK = {
     "point": "send.before",
     "kill_at": 1,
 }
-"""Overrides of the randomly drawn parameters of a fault: the shortest times that still show an effect, and a crash
-point that every node reaches at once.
+"""The fault parameters that ``doctor`` uses in place of random ones, so that each trial is fast.
+
+They are the shortest times that still show an effect, and a crash point that every node reaches at once.
 """
 TRIED_AS = {
     Part.LINK: "delay",
@@ -88,7 +91,10 @@ TRIED_AS = {
     Part.MONOTONIC: "clock-jump",
     Part.WALL: "wall-jump",
 }
-"""For each part that a fault can affect (a link, a disk, a clock and so on), the fault that tests its injector."""
+"""For each thing that a fault can affect (a link, a disk, a clock and so on), the simple fault that ``doctor`` tries.
+
+If that fault works, the mechanism for injecting faults into that thing works.
+"""
 PARTS = {
     "partition-ring": ("partition-bridge",),
     "kill-follower": ("kill",),
@@ -253,7 +259,8 @@ class Doctor:
         return replace(finding, why="" if fired else "done; its effect cannot be seen from outside")
 
     async def _wait_effect(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """Poll the fault's probe until it reports an effect or EFFECT_S have passed, and return its last answer.
+        """Wait up to EFFECT_S for the fault to have an effect. Return the last result of the fault's own check for
+        that.
 
         A disk fault takes effect only when the node writes, so writes are sent meanwhile.
         """
@@ -290,16 +297,20 @@ class Doctor:
 
 
 def examine_fuse() -> Finding:
-    """Check whether the FUSE disk can simulate power loss here, for systems that have no fault hooks of their own.
+    """Check whether this machine can simulate power losses with the testbed's FUSE file system.
 
-    dkv does not need it, so the result does not affect the exit code of ``doctor``.
+    That is needed only for systems without fault injection of their own. dkv has its own, so the result does not affect
+    the exit code of ``doctor``.
     """
     reason = mounts.obstacle()
     return Finding("power-loss", Family.POWER, State.NOT_AVAILABLE if reason else State.WORKS, "FUSE", reason or "")
 
 
 def examine_faketime() -> Finding:
-    """Check whether libfaketime can set the clocks of other systems here. The result does not affect the exit code."""
+    """Check whether libfaketime works on this machine. It is used to inject clock faults into systems other than dkv.
+
+    The result does not affect the exit code of ``doctor``.
+    """
     reason = faketime.obstacle()
     state = State.NOT_AVAILABLE if reason else State.WORKS
     return Finding("clock-jump", Family.CLOCK, state, "libfaketime", reason or "")

@@ -40,7 +40,7 @@ _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark
 REMARK = 30
 """The minimum width, in characters, at which the table's "remark" column is readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
-"""The kinds of faults that are tried through the packet relay, each with a link to try it on."""
+"""The kinds of fault that need the testbed's packet relay, each with the link on which ``doctor`` tries it."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 

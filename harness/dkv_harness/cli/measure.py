@@ -1,4 +1,4 @@
-"""The subcommand ``measure``, which plots throughput and latency over a factor, such as the number of nodes."""
+"""The subcommand ``measure``, which plots throughput and latency against a parameter, such as the number of nodes."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ from dkv_harness.survey import shards
 
 SEEDS = 2**31
 _NAMES = {FROM.metavar: "source", TO.metavar: "target", SIDES.metavar: "sides"}
-"""Maps an argument's metavar to its parameter name, where that name is not the metavar in lower case."""
+"""The parameter names of the arguments whose name is not simply their metavar in lower case, by metavar."""
 
 
 def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]) -> None:
@@ -58,7 +58,9 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
 
 
 class _TakesNegatives(click.Command):
-    """A command whose last argument may be negative, such as ``-1h``, which click would take for options."""
+    """A click command whose last argument may be negative, such as ``-1h``. click would normally parse that
+    as options.
+    """
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         for place, (before, word) in enumerate(pairwise(["", *args])):
@@ -88,8 +90,8 @@ def _plain(definition: Definition) -> click.Command:
 def _parameters(definition: Definition) -> list[click.Argument]:
     """Return the click arguments for a subcommand's ``Definition``.
 
-    If the subcommand has several forms, they differ in how many of a link's two nodes they name. One variadic argument
-    then takes these nodes.
+    Some subcommands for links have several forms, which name none, one or both of a link's nodes. For those, a single
+    variadic argument takes the nodes.
     """
     shortest = definition.forms[0]
     if not definition.forms[1:]:

@@ -1,6 +1,6 @@
-"""A *verb* is a subcommand that acts on the local cluster of a run directory.
+"""Defines ``verb``, the decorator for subcommands (*verbs*) that act on the local cluster in a run directory.
 
-``verb`` gives each one the same options, help and exit codes.
+It gives all of them the same options, help and exit codes.
 """
 
 from __future__ import annotations
@@ -94,7 +94,8 @@ def verb(name: str, example: str = "", cls: type[click.Command] = click.Command)
 def _system_in(run_dir: RunDir) -> str:
     """Return the name of the system under test that the run directory holds.
 
-    If the directory cannot be read, return dkv. The subcommand then reports the error later.
+    If the directory cannot be read, the result is "dkv". The subcommand itself then runs into the error, and reports
+    it.
     """
     with suppress(Refused):
         if (roster := run_dir.load()) is not None:

@@ -24,10 +24,12 @@ UP = "up"
 
 
 class Act(msgspec.Struct, frozen=True):
-    """One basic action on ``nodes``, such as ``kill`` or ``start``. It took effect between ``began_s`` and ``done_s``.
+    """A log record of one basic action on ``nodes``, such as ``kill`` or ``start``.
 
-    The action is a step of ``command``, such as ``roll all``. The process ``pid`` received that command at ``given_s``.
-    ``typed`` is the command's name if a user entered it. ``links`` are the links that the action has cut or degraded.
+    The action took effect between ``began_s`` and ``done_s``. ``links`` are the links that it cut or degraded.
+
+    Each action is one step of a ``command``, such as ``roll all``. ``pid`` is the process that ran the command, and
+    ``given_s`` is when that process received it. If a user entered the command, ``typed`` is the command's name.
     """
 
     verb: str
@@ -40,9 +42,9 @@ class Act(msgspec.Struct, frozen=True):
     typed: str = ""
     links: tuple[Link, ...] = ()
     origin_s: float | None = None
-    """The origin of the clock that measured ``began_s`` and ``done_s``: its time when the monotonic clock was 0.
+    """The offset from the monotonic clock to the clock that measured ``began_s`` and ``done_s``.
 
-    It is None for actions that were recorded by versions before 0.15.
+    Adding it to a monotonic time gives the time on that clock. It is None for actions recorded by versions before 0.15.
     """
 
     def on_clock(self, origin_s: float) -> Act:
@@ -76,7 +78,7 @@ def of_whole_cluster(run_dir: RunDir, verb: str) -> Iterator[None]:
 
 
 def read(run_dir: RunDir, since_s: float) -> list[Act]:
-    """Return the acts that were done after ``since_s``, in the order in which they began."""
+    """Return the logged actions that finished at or after ``since_s``, sorted by their start times."""
     found = []
     with suppress(FileNotFoundError):
         for line in run_dir.acts.read_bytes().splitlines():

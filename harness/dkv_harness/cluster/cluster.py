@@ -45,7 +45,7 @@ from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_ru
 from dkv_harness.survey.wording import with_verb
 
 LOG_LINES = 50
-"""How many log lines are shown of a node that died while it was waited for."""
+"""The number of log lines to show when a node dies while a command is waiting for it."""
 POLL_S = 0.05
 """The minimum interval between two polls of the cluster's status while waiting for a condition."""
 POLL_PER_NODE_S = 0.01
@@ -53,12 +53,12 @@ POLL_PER_NODE_S = 0.01
 STARTING_SURVEY_S = 0.5
 """The interval between polls of the whole cluster's status while a node is starting.
 
-Polling at the interval ``POLL_S`` would cost a quarter as much as the node's start itself.
+Polling at the shorter interval ``POLL_S`` would add about 25 % to the cost of starting the node.
 """
 READY_S = 60.0
-"""The timeout for a started node to be ready, counted from the last progress of its catch-up.
+"""The timeout for a started node to become ready. It restarts whenever the node makes progress in catching up.
 
-Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a busy machine.
+Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is a margin for a busy machine.
 """
 ELECTION_S = 10.0
 """The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
@@ -103,10 +103,10 @@ class Cluster:
         return observe.survey(self.run_dir, detailed=detailed, kept=kept)
 
     def survey_for(self, *selectors: str) -> Survey:
-        """Return a status of the cluster from which these node selectors, such as ``leader``, can be resolved.
+        """Return the cluster's status, for use in resolving node selectors such as ``leader`` or ``n1,n2``.
 
-        If a selector depends on a leader and an election is under way, wait for the election to end. The status may
-        still show no leader, if there is no quorum or the election takes too long.
+        If a selector depends on the leader and an election is under way, first wait for the election to end. The status
+        may still show no leader, if there is no quorum or the election takes too long.
         """
         deadline = AwakeDeadline(self._election_s)
         survey = self.survey()
@@ -128,10 +128,10 @@ class Cluster:
         if_none: str = "",
         preferred: Sequence[Collection[str]] = (),
     ) -> list[Member]:
-        """Return the members that a selector names.
+        """Return the members that a node selector, such as ``n1,n2`` or ``any``, selects.
 
-        A role, such as ``any``, is filled only with members for which ``able`` returns True. ``if_none`` is the error
-        message if there is no such member.
+        When the selector is a role, such as ``any``, only members for which ``able`` returns True are candidates.
+        ``if_none`` is the error message to use if there is no candidate.
         """
         try:
             (names,) = self.choose_sides([selector], able, survey, preferred)
@@ -142,7 +142,11 @@ class Cluster:
         return [survey.member(name) for name in names]
 
     def choose_one(self, term: str, survey: Survey, *, avoids_leader: bool = False) -> Member:
-        """Return the node named ``term``, or one responding voter that has the role ``term``. Raises Refused."""
+        """Return the single node that the selector ``term`` selects, or raise Refused.
+
+        ``term`` is a node name or a role such as ``follower``. For a role, only voters that answered the status query
+        are candidates.
+        """
         if term not in (*survey.names, *ROLES) and not groups_named(term):
             raise Refused(f"no node is called {term}: there are {', '.join(survey.names)}")
         voters = survey.statuses.keys() & survey.voters
@@ -170,10 +174,10 @@ class Cluster:
         return select_together(selectors, survey.names, leader, self.rng, candidates, leaders, preferred, removed)
 
     def _removed(self, survey: Survey, candidates: Collection[str]) -> list[str]:
-        """Return the names of the nodes that were removed from the cluster.
+        """Return the names of the nodes that were removed from the cluster, so that selectors can skip them.
 
-        If ``survey`` has only process states, the nodes are queried for their status, but only if one of ``candidates``
-        is not running.
+        ``survey`` may contain only process states, without the nodes' own status replies. In that case the replies are
+        fetched, provided that at least one node in ``candidates`` is not running.
         """
         may_choose_stopped = any(member.pid is None and member.name in candidates for member in survey.members)
         if may_choose_stopped and not survey.statuses:
@@ -209,7 +213,7 @@ class Cluster:
         return [_stopped(member, member.name in killed) for member in chosen]
 
     def start(self, selector: str) -> list[str]:
-        """Start nodes that do not run, with the flags and the data that they had, and wait until they are ready."""
+        """Start the selected nodes that are down, with their previous flags and data, and wait until they are ready."""
         survey = self._survey_for_idle(selector)
         if_none = "all nodes are already running"
         if survey.paused:
@@ -252,10 +256,11 @@ class Cluster:
         return dropped + started
 
     def dropping_removed(self, wait: Callable[[Collection[str]], Result]) -> tuple[Result, list[str]]:
-        """Call ``wait``, and call it again each time that a node exits because it is no longer a member.
+        """Call the function ``wait``, tolerating nodes that exit because they were removed from the cluster.
 
-        Such a node is dropped from the roster (the testbed's list of nodes). ``wait`` receives the names of the nodes
-        dropped so far. Return the result of ``wait``, and a message for each dropped node.
+        Each such node is dropped from the roster (the testbed's list of nodes), and ``wait`` is called again. Its
+        argument is the names of the nodes dropped so far. Return the result of ``wait``, and a message for each dropped
+        node.
         """
         gone: list[str] = []
         while True:
@@ -362,17 +367,18 @@ class Cluster:
                 raise NodeDied(member.name, member.exit_code, log or self.run_dir.why_silent(member.name))
 
     def _survey_for_idle(self, selector: str) -> Survey:
-        """Return the cluster's status for resolving a selector among paused or stopped nodes.
+        """Return the cluster's status for a command that selects paused or stopped nodes, such as ``resume``.
 
-        The nodes are queried only if the selector contains ``leader``. Otherwise the process states suffice.
+        The nodes are queried only if ``selector`` contains ``leader``. Otherwise the supervisor's process states
+        suffice.
         """
         return self.survey() if "leader" in selector else observe.processes(self.run_dir)
 
     def _survey_for_signal(self, selector: str) -> Survey:
-        """Return the cluster's status for choosing the nodes to signal, as ``survey_for`` does.
+        """Return the cluster's status for choosing which nodes get a signal. Normally this calls ``survey_for``.
 
-        For a command that is scheduled for a fixed time, the nodes are queried only if the selector depends on the
-        leader, because a slow reply would delay the signal.
+        A command that is scheduled for a fixed time must not be delayed by a slow reply. For such a command only the
+        supervisor's process states are used, unless the selector depends on the leader.
         """
         command = current_command.get()
         if command and command.due_s and not asks_who_leads(selector, ()) and not groups_named(selector):

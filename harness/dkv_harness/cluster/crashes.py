@@ -1,10 +1,12 @@
 """Finds crashes: nodes that exited by themselves, and log lines that a healthy node never writes.
 
-The functions do no I/O: they take the supervisor's and the nodes' logs, and return messages for the report. A ``Life``
-is one incarnation of a node's process, from start to exit. A node is *armed* when it gets a fault that may make it
-exit, such as a kill at a crash point or a failing disk. An exit that this fault causes in that incarnation does not
-count as a crash. A failed assertion always counts. A node that cannot repair damaged files stays armed in all
-incarnations, from the damage until the node is replaced.
+The functions do no I/O. They take the logs of the supervisor and the nodes, and return messages for the report. A
+``Life`` is one run of a node's process, from start to exit.
+
+Some injected faults are expected to make a node exit, such as a kill at a crash point or a failing disk. A node with
+such a fault is called *armed*. An exit that the fault causes is not a crash, although a failed assertion always is.
+Arming normally lasts until the process exits. But if the node cannot repair files that the testbed damaged, it stays
+armed across restarts until it is replaced.
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ from dkv_harness.errors import describe_exit
 STOPPED = frozenset({0, -signal.SIGTERM, -signal.SIGKILL, 128 + signal.SIGTERM})
 """The exit codes that are expected of a node that was asked to stop.
 
-They stand for a clean exit, SIGTERM before its handler was installed, SIGKILL after the grace period, and Java's exit
-after SIGTERM.
+0 is a clean exit. -SIGTERM means that the signal arrived before the node had installed its handler. -SIGKILL means that
+the node was killed after the grace period. 128 + SIGTERM is how Java exits after SIGTERM.
 """
 ASSERTION = "AssertionError"
 CONNECTION_ERROR = '"connection_errors":'
@@ -57,9 +59,12 @@ class Exits:
     usual: frozenset[int] = frozenset()
     """The exit codes with which a node may end at any time."""
     farewell: bytes | None = None
-    """The text that a node logs before it exits with code 0 because it was signalled, has left or was removed."""
+    """The log text that shows that an exit with code 0 was intended.
+
+    A node logs it when it stops because of a signal, or because it left the cluster or was removed.
+    """
     advice: str = ""
-    """Appended to the report of an exit with code 0."""
+    """Advice for the user, which is appended to the crash message if a node unexpectedly exits with code 0."""
     stop_advice: str = ""
     """Appended to the report of a wrong exit code after SIGTERM."""
 
@@ -86,10 +91,11 @@ class Life:
 
 @dataclass(frozen=True, slots=True)
 class Armed:
-    """Records that a node is allowed to exit by itself, because a fault or a removal may cause that.
+    """Records that a node is allowed to exit by itself, because an injected fault or a removal may cause that.
 
-    It applies from the moment at which the node's log was ``at`` bytes long. ``by`` is the cause: "points" (a crash
-    point), "disk" (I/O errors), "full" (a full disk), DISK_ERRORS, LEAVING or DAMAGE. REPLACED cancels DAMAGE.
+    ``at`` is the byte offset in the node's log from which this applies. ``by`` is the cause: "points" (a crash point),
+    "disk" (I/O errors), "full" (a full disk), DISK_ERRORS, LEAVING or DAMAGE. A later record with REPLACED ends the
+    effect of a record with DAMAGE.
     """
 
     node: str
@@ -128,16 +134,21 @@ def since(supervisor_log: str, from_s: float, exits: Exits) -> list[Crash]:
 
 
 def with_the_living(over: Sequence[Life], nodes: Iterable[str]) -> list[Life]:
-    """Return the finished node incarnations ``over``, plus one unfinished ``Life`` for each node in ``nodes``.
+    """Return the records of exited processes (``over``), plus a record of the current process of each node in
+    ``nodes``.
 
-    The unfinished incarnation covers the part of the node's log that follows its last exit.
+    Each added ``Life`` covers the part of the node's log that follows the node's last exit.
     """
     ends = {life.node: life.end or 0 for life in over}
     return [*over, *(Life(node, ends.get(node, 0)) for node in nodes)]
 
 
 def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits: Exits = DKV_EXITS) -> Iterator[str]:
-    """Yield a message for each problem of one incarnation of a node: an unexpected exit, and its first bad log line."""
+    """Yield error messages about one run of a node's process (``life``).
+
+    There is one message if the process exited unexpectedly, and one for the first log line in which ``sign`` finds a
+    problem.
+    """
     by = {arm.by for arm in armed if arm.node == life.node and _covers(life, arm.at)}
     had_no_room = "full" in by and life.exit_code == NodeExit.REFUSED and NO_ROOM in log[life.start : life.end]
     may_end = DISK_ERRORS in by or is_damaged(life, armed)

@@ -17,7 +17,10 @@ from dkv_harness.survey.survey import Survey
 from dkv_harness.survey.wording import changes
 
 WATCH_S = 0.5
-"""The interval at which nodes are polled. The two requests, for status and for faults, cost a node next to nothing."""
+"""The interval at which ``up`` polls the nodes while it runs in the foreground.
+
+Each poll sends a node two cheap requests, one for its status and one for its faults.
+"""
 
 
 class Ended(Exception):
@@ -45,7 +48,10 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
 
 
 def _fault_changes(before: Broken, after: Broken) -> list[str]:
-    """Return messages that describe the active link, disk and CPU faults, or an empty list if nothing has changed."""
+    """Return the messages to print when the cluster's active faults go from ``before`` to ``after``.
+
+    They describe the faults in ``after``, or say that all faults have ended. The list is empty if nothing has changed.
+    """
     return [] if before == after else after.sentences() or [before.ended]
 
 

@@ -40,7 +40,7 @@ GRACE_S = 10.0
 """The time that a node gets to stop after SIGTERM, before it is killed."""
 STILL_S = 2.0
 POLL_S = 0.01
-"""The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
+"""The poll interval while waiting for a process to be paused. ``STILL_S`` is the timeout of that wait."""
 LOCK_S = 60.0
 """How long a command waits for the lock that serializes changes of faults.
 
@@ -71,8 +71,9 @@ current_command: ContextVar[Command | None] = ContextVar("current_command", defa
 
 
 class LinkInjector(Protocol):
-    """The interface of a mechanism that injects link faults. ``name`` and ``passes`` are as in
-    ``interfaces.Network``.
+    """The interface of a mechanism that injects link faults, such as dkv's fault ports or the kernel's network.
+
+    ``interfaces.Network`` documents the members ``name`` and ``passes``.
     """
 
     name: str
@@ -143,10 +144,10 @@ class Operator:
 
     @contextmanager
     def changing_faults(self) -> Iterator[None]:
-        """Hold a lock that keeps other commands from changing faults, for a read-modify-write. Not reentrant.
+        """A context manager that keeps other commands from changing faults while the block reads and updates them.
 
-        The lock is a file lock on the action log. It is polled, because under Locust a blocking call would also stop
-        the greenlet that holds the lock.
+        It takes a file lock on the cluster's action log, and is not reentrant. It polls for the lock instead of
+        blocking. Under Locust, a blocking call would stop all greenlets, including the one that holds the lock.
         """
         deadline = AwakeDeadline(LOCK_S)
         with self._run_dir.acts.open("ab") as file:
@@ -200,8 +201,9 @@ class Operator:
     def set_disks(self, names: Sequence[str], faults: Mapping[str, Any], *, by_hook: bool = False) -> list[str]:
         """Replace the disk faults of these nodes with ``faults``. Return warnings for the user.
 
-        ``faults`` has the format of a request to dkv's fault injection port. If the nodes have FUSE disks and
-        ``by_hook`` is false, the faults are injected there. Otherwise they are sent to that port.
+        ``faults`` has the format of a request to dkv's fault injection port. If the nodes store their data on the
+        testbed's FUSE file system, that file system simulates the faults. Otherwise, or if ``by_hook`` is true, the
+        faults are sent to each node's fault injection port.
         """
         with self.acting(next((verb for key, verb in DISK_VERBS.items() if faults.get(key)), "heal"), names):
             if by_hook or not self.disks:
@@ -211,7 +213,11 @@ class Operator:
             return []
 
     def change_disks(self, verb: str, names: Sequence[str], setting: Mapping[str, Any]) -> list[str]:
-        """Set some fields of these nodes' disks, and keep their other faults. Return warnings."""
+        """Apply the disk fault in ``setting``, such as ``{"full": True}``, to these nodes. Return warnings for the
+        user.
+
+        The nodes' other disk faults stay active. ``verb`` is the action's name in the action log.
+        """
         states = {} if self.disks else self.ports.with_remembered(self.ports.states(names))
         with self.acting(verb, names):
             if self.disks:
@@ -220,7 +226,11 @@ class Operator:
             return self.ports.put("disk", {name: {**states.get(name, {}).get("disk", {}), **setting} for name in names})
 
     def change_clocks(self, verb: str, names: Sequence[str], which: str, setting: Mapping[str, Any]) -> list[str]:
-        """Set some fields of these nodes' monotonic or wall clocks, and keep the clocks' rates. Return warnings."""
+        """Apply the clock fault in ``setting`` to these nodes. Return warnings for the user.
+
+        ``which`` selects the monotonic clock or the wall clock. Each clock keeps its current speed unless ``setting``
+        changes it.
+        """
         states = self.ports.states(names)
         bodies = {name: rates_of(states.get(name, {})) for name in names}
         for body in bodies.values():
@@ -229,10 +239,13 @@ class Operator:
             return self.ports.put("clock", bodies)
 
     def cut_power(self, seeds: Mapping[str, int | None], writeback_s: float) -> dict[str, Any]:
-        """Cut the power of these nodes, each with its seed for torn writes. Return the ``Loss`` of each FUSE disk.
+        """Simulate a power loss on the nodes in ``seeds``. Return what each node's FUSE disk lost, as a ``Loss``.
 
-        A process that is blocked in a flush cannot die. So the order is: send SIGKILL, cut the disk's power, which
-        fails the flush, and only then wait for the process to end. The killed process never sees that failure.
+        ``seeds`` maps each node to the random seed that decides how its writes are torn.
+
+        A process that is blocked in a flush cannot die. So this first sends SIGKILL, then cuts the disk's power, which
+        makes the flush fail, and only then waits for the process to end. The killed process never sees the failed
+        flush.
         """
         with self.acting("power-loss", seeds) as names, ThreadPoolExecutor() as threads:
             self.signal(names, signal.SIGKILL, wait=False)
@@ -257,9 +270,12 @@ class Operator:
             flood.end()
 
     def heal(self, *, needs_ports: bool = False) -> list[str]:
-        """End all floods and throttling, and all faults of links, disks and fault ports. Return warnings.
+        """End all injected faults, including background loads (floods) and CPU throttling. Return warnings for the
+        user.
 
-        With ``needs_ports``, nodes without fault ports are an error, unless there was something else to end.
+        This covers link faults, disk faults, and all faults that were set through the nodes' fault injection ports. If
+        ``needs_ports`` is true and the nodes have no such ports, an error is raised, unless there was a flood or
+        throttling to end.
         """
         with self.acting("heal"):
             self.end_floods()
@@ -328,10 +344,10 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def slow_cpu_shares(nodes: Iterable[dict[str, Any]]) -> dict[str, float]:
-    """Return, for each node that ``slow-cpu`` throttles, the fraction of the time for which it may run.
+    """Return, for each node that the fault ``slow-cpu`` throttles, the fraction of the time for which it may run.
 
-    ``nodes`` are the supervisor's records. Their field ``cpu_share`` differs in that it also reflects a permanent CPU
-    limit.
+    ``nodes`` are the supervisor's process records. Their field ``cpu_share`` is not suitable here, because it also
+    includes the cluster's permanent CPU limit.
     """
     shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in nodes}
     return {name: share for name, share in shares.items() if share < 1}

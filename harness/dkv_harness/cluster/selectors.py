@@ -80,12 +80,14 @@ def select_together(
     preferred: Sequence[Collection[str]] = (),
     removed: Collection[str] = (),
 ) -> list[list[str]]:
-    """Resolve several selectors together. Return the names of the nodes for each, in the order of ``members``.
+    """Resolve several node selectors at once. Return one list of node names per selector, ordered as in ``members``.
 
-    A selector is a comma-separated list of node names and roles. A role that picks at random neither selects nor counts
-    the nodes in ``removed``, which are no longer members. ``all`` includes them, so that starting them drops them from
-    the testbed's list of nodes. Raises UsageError for an unknown name, and Refused if too few nodes currently have a
-    role.
+    A selector is a comma-separated list of node names and roles, such as ``n1,follower``. Raises UsageError for an
+    unknown name, and Refused if too few nodes currently have a role.
+
+    ``removed`` lists the nodes that are no longer members of the cluster. Roles that pick at random, such as
+    ``minority``, ignore these nodes. ``all`` still selects them, because the testbed drops a removed node from its list
+    only when that node is started.
     """
     able = members if candidates is None else candidates
     terms = [(place, term) for place, selector in enumerate(selectors) for term in _terms(selector)]
@@ -115,9 +117,10 @@ def _terms(selector: str) -> list[str]:
 
 
 def _freedom(term: str, members: Sequence[str]) -> int:
-    """Return the sort key that decides in which order the terms of a selector are resolved.
+    """Return a sort key for one comma-separated part (``term``) of a node selector, such as ``n1`` or ``any``.
 
-    Terms with fewer eligible nodes go first, so that a random pick never takes a node that a later term needs.
+    Parts with fewer eligible nodes are resolved first, so that a random pick never takes a node that a later part
+    needs.
     """
     if term in members:
         return 0

@@ -45,22 +45,34 @@ A node needs a second of CPU time to start, and 2 % of a CPU when idle. So most 
 NODE_BYTES = 100 << 20
 """The memory that is budgeted for a node: about 71 MiB at rest, and room for some data."""
 SERVE_S = 60.0
-"""The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
+"""The timeout for a starting cluster to accept its first write.
+
+A long timeout does not delay error reports: a node that fails to start exits, and the exit is noticed at once.
+"""
 VOTERS_S = 30.0
 """The minimum timeout for all nodes to become voters, counted from the first write."""
 VOTER_S = 3.0
-"""The time per node that all nodes get to become voters, if the total exceeds the minimum ``VOTERS_S``."""
+"""The wait per node for a starting cluster's nodes to become voters.
+
+The total timeout is ``max(VOTERS_S, VOTER_S * number of nodes)``.
+"""
 WRITE_S = 2.0
-"""The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
+"""The timeout of one attempt at the test write that shows that a starting cluster works.
+
+It is longer than an election, because the node may hold the request until there is a leader.
+"""
 ATTEMPT_PAUSE_S = 0.02
-"""The pause between attempts, so that they do not compete with the starting nodes for the processor."""
+"""The pause between attempts to reach a starting cluster, so that polling takes little CPU time from the nodes."""
 REFUSED_S = 3.0
 """How long a node must keep refusing the first write with a non-retryable error before the start fails.
 
 The wait lets a leader with a full disk hand over to a node that has free space.
 """
 NO_SPACE = "NO_SPACE"
-"""The error code for a full disk. Nodes report it as retryable, but here it is not, because waiting frees no space."""
+"""The error code for a full disk.
+
+Nodes mark this error as retryable. While a cluster starts it is treated as permanent, because waiting frees no space.
+"""
 PROBE_KEY = "dkv-harness/up"
 SUPERVISOR_LOG_LINES = 20
 STOP_SLACK_S = 5.0
@@ -69,9 +81,10 @@ STOP_SLACK_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class PreparedCluster:
-    """A cluster that is ready for ``launch``: its roster, and the reservation of its ports (``held``).
+    """A cluster that is ready for ``launch``: its list of nodes (the roster), and its reserved ports (``held``).
 
-    ``is_known`` says that the directory held a cluster already. ``resumed`` says that this cluster also has data.
+    ``is_known`` is True if the run directory already contained a cluster. ``resumed`` is True if that existing cluster
+    also has stored data.
     """
 
     roster: Roster
@@ -85,14 +98,20 @@ class PreparedCluster:
 
 @dataclass(frozen=True, slots=True)
 class Serving:
-    """A cluster that serves, and how many seconds after the command's start it reached each stage."""
+    """The result of starting a cluster: its status, and the time at which each stage of the start was completed.
+
+    The times are in seconds since the command began.
+    """
 
     first_write_s: float
     all_voters_s: float | None
     """The time until all nodes were voters, or None if that timed out."""
     survey: Survey
     settled_s: float | None = None
-    """The time until the Raft groups had no slots, replicas or leaders left to move, or None if that did not happen."""
+    """The seconds from the start until the Raft groups were balanced, or None if that timed out.
+
+    Balanced means that no slots, replicas or leaders were left to move.
+    """
 
 
 def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roster.HERE) -> PreparedCluster:
@@ -196,7 +215,10 @@ def _startable(known: Roster) -> Roster:
 
 
 def _hold_ports(known: Roster) -> Held:
-    """Reserve the ports of an existing cluster. It cannot use other ports, because its addresses are in its data."""
+    """Reserve the ports that an existing cluster used before.
+
+    The cluster cannot move to other ports, because the nodes' addresses are stored in its data.
+    """
     try:
         return ports.keep([node.ports for node in known.nodes], known.offset)
     except ports.Taken as taken:
@@ -351,10 +373,10 @@ def _raise_if_majority_damaged(cluster: Cluster) -> None:
 
 
 class Refusals:
-    """Tracks why nodes refuse the first write.
+    """Tracks the errors with which the nodes of a starting cluster refuse a test write, to detect a permanent failure.
 
-    Most reasons are temporary, such as an election or a node that is starting. A full disk is not, unless another node
-    takes over as leader.
+    Most causes are temporary, such as an election or a node that is still starting. A full disk is permanent, unless
+    another node takes over as leader.
     """
 
     def __init__(self) -> None:

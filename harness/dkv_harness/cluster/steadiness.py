@@ -16,16 +16,15 @@ from dkv_harness.survey.survey import Survey
 
 TIMEOUT_S = 15.0
 REBALANCING_S = 1.5
-"""How long the group leaders of a restarted sharded cluster must stay unchanged for it to count as stable.
+"""How long the group leaders of a restarted sharded cluster must stay unchanged before it counts as stable.
 
-After a restart, the stored shard table still says "settled" (balanced), although the elections have placed the leaders
-at random. The balancer notices that at its next poll: it polls every 0.5 s, and waits up to 0.5 s for the nodes'
-reports.
+After a restart, elections place the leaders at random, but the stored shard table still says that they are balanced.
+This wait gives the balancer time to notice: it polls every 0.5 s, and waits up to 0.5 s for the nodes' reports.
 """
 TRANSIENT_TROUBLES = frozenset({NO_LEADER, "group_no_leader", NO_VOTE, LINK_DOWN, "snapshot", "lag"})
-"""The health problems that are normal while a cluster starts, and that the start waits to disappear.
+"""The health problems that are normal while a cluster starts. The start waits until they are gone.
 
-Waiting would not resolve other problems, such as a nearly full disk.
+It does not wait for other problems, such as a nearly full disk, because those would not go away.
 """
 
 
@@ -49,7 +48,10 @@ class Steadiness:
     def __init__(self, *, is_resumed: bool) -> None:
         self._is_resumed = is_resumed
         self._leaders: dict[int, str | None] | None = None
-        """The leader of each group, which has been the same since ``_since``. None while the cluster is starting."""
+        """The leader of each Raft group. None while the cluster is starting.
+
+        These leaders have not changed since the time ``_since``.
+        """
         self._since = 0.0
 
     def is_reached(self, survey: Survey, now: float) -> bool:

@@ -65,7 +65,10 @@ from dkv_harness.runtime.terminal import clean, table
 MEASURE = "`dkv-harness measure --vary` shows what a setting costs"
 FAILOVER = "failover"
 EVENT = "event "
-"""FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
+"""The prefix of the labels of the comparison's rows about events, such as ``kill leader``.
+
+FAILOVER, likewise, is the prefix of the names of the failover measurements.
+"""
 GUARANTEES = "broken guarantees"
 RECOVERY = "recovery_ms"
 RECOVERY_UNIT = "ms to recover"
@@ -81,9 +84,10 @@ times the other and also exceeds it by the margin. The margins allow for a busy 
 cent of the requests slow. One such pause postpones a recovery by up to two seconds, which is that margin.
 """
 CLOSE_RECOVERY_DEFINITIONS = {3, 4}
-"""The versions of the definition of recovery time that dkv 0.15 and 0.16 use.
+"""The two versions of the definition of recovery time that dkv 0.15 and 0.16 use.
 
-Recovery times cannot be compared between these two, but a baseline run of 0.15 stays valid for all other results.
+Runs with different definitions normally make a comparison undecided. For this pair, only the recovery times are
+ignored, so a run of 0.15 remains a valid baseline for all other results.
 """
 QUIET_MARGIN_MS = 10.0
 """The minimum difference that counts in the median latency of the *quiet window*, the time before the first event.
@@ -104,11 +108,11 @@ LENGTHENED_S_MIN = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ComparedRow:
-    """The comparison of one measurement of one system. ``a`` and ``b`` are its values in the two runs.
+    """The comparison of one measurement of one system. ``a`` and ``b`` are its values in the runs A and B.
 
     ``ratio`` is the confidence interval of B/A. ``peer`` names another system that both runs measured, if there is one.
-    In that case ``beside`` and ``beside_median`` are the interval and the value of B/A, computed from this system's
-    results divided by the peer's.
+    B/A is then also computed after dividing each run's result by the peer's, which cancels a change of the machine's
+    speed. ``beside_median`` is that ratio, and ``beside`` is its confidence interval.
     """
 
     what: str
@@ -126,7 +130,7 @@ class ComparedRow:
     name: str = ""
     """The request name that this row is about, or "" if the row covers all requests."""
     warned: tuple[str, ...] = ()
-    """The runs, A or B, that have a warning which affects this value."""
+    """Which of the two runs, "A" and "B", have a warning that affects this value."""
 
     @property
     def is_regression(self) -> bool:
@@ -153,7 +157,7 @@ class Comparison:
     rows: tuple[ComparedRow, ...]
     warnings: tuple[str, ...]
     undecided: str = ""
-    """Why the comparison cannot say that nothing became slower; "" if it can."""
+    """The reason why the comparison cannot rule out a regression, or "" if it can."""
 
     @property
     def exit_code(self) -> int:
@@ -188,9 +192,9 @@ def _systems(run: Recording) -> set[str]:
 
 
 def _side_by_side(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) -> Comparison:
-    """Compare two runs that each measured a different single system.
+    """Compare two runs of two different systems, one system in each run.
 
-    The results are only shown side by side and not judged, because neither can be a regression of the other.
+    The results are shown side by side without a verdict, because one system cannot be a regression of another.
     """
     (first,) = _systems(a)
     (second,) = _systems(b)
@@ -217,7 +221,10 @@ def _comparable_settings(run: Recording) -> dict[str, str]:
 
 
 def _stalls_by_name(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """Yield a row with the stall of each request name, for each event at the same position in two load tests."""
+    """Yield rows that compare two load tests: how long the requests of each name stalled during each event.
+
+    Events, such as ``kill leader``, are paired by their position in the tests' lists of events.
+    """
     if not (a.results and b.results):
         return
     for number, (before, after) in enumerate(zip(a.results[0].events, b.results[0].events, strict=False), 1):
@@ -342,7 +349,7 @@ def _other_settings(a: Recording, b: Recording) -> str:
 def _cluster_settings(run: Recording) -> dict[str, object]:
     """Return the settings of a run's cluster, as far as the run recorded them.
 
-    If the run was only given the host of an existing cluster, that cluster's conditions are unknown.
+    ``conditions``, such as a CPU limit, is missing if the run used an existing cluster that it knew only by its host.
     """
     settings = dict(run.manifest.get("cluster", {}))
     if (conditions := run.manifest.get("conditions", "")) is not None:
@@ -353,9 +360,9 @@ def _cluster_settings(run: Recording) -> dict[str, object]:
 
 
 def _settings(run: Recording) -> dict[str, str]:
-    """Return the values that each field of ``Cell`` has in a run's workloads.
+    """Return, for each workload property (a field of ``Cell``), the values that occur in the run.
 
-    The request rates that a search for the maximum throughput tried do not count as settings.
+    If the run searched for the maximum throughput, the request rates that it tried are left out.
     """
     settings = {}
     for name in Cell.__struct_fields__:
@@ -369,7 +376,7 @@ def _settings(run: Recording) -> dict[str, str]:
 def _ran_in_turn(a: Recording, b: Recording) -> bool:
     """Whether the two runs come from one ``bench`` command that alternated between them.
 
-    Such runs began at the same time, but their corresponding rounds started at different times.
+    Such runs have the same start time in their manifests, but different start times for each round.
     """
     if not a.manifest.get("began") or a.manifest["began"] != b.manifest.get("began"):
         return False
@@ -396,7 +403,10 @@ def _disturbance(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresh
 
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], thresholds: Thresholds) -> str:
-    """Return why no verdict is possible, or "". Other systems' rows count only if neither run measured dkv."""
+    """Return the reason why the comparison cannot reach a verdict, or "" if it can.
+
+    Only dkv's rows are considered, unless neither run measured dkv.
+    """
     if b.manifest.get("held") is False:
         return "B is a load test that failed"
     if disturbance := _disturbance(a, b, rows, thresholds):
@@ -428,9 +438,10 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow], threshol
 def _cells(
     a: Recording, b: Recording, rng: Random, thresholds: Thresholds, *, pairs_unlike: bool
 ) -> Iterator[ComparedRow]:
-    """Yield the rows of the workloads (*cells*) that both runs have.
+    """Yield the comparison's rows for the workloads (*cells*) that both runs have.
 
-    If ``pairs_unlike`` is true and the runs have no workload in common, their workloads are paired one by one.
+    If the runs have no workload in common and ``pairs_unlike`` is true, A's first workload is compared with B's first,
+    and so on.
     """
     cells_a = statistics.by_cell(a.samples)
     cells_b = statistics.by_cell(b.samples)
@@ -532,8 +543,9 @@ def _is_within_threshold(measure: Measure, a_ms: float, b_ms: float, thresholds:
 def _small_difference(a_ms: float, b_ms: float, *, is_clear: bool) -> Change:
     """Return the verdict on two latencies whose difference is below the threshold for a change.
 
-    The difference is reported as slight only if it is significant (``is_clear``) and at least MATTERS. Identical tests
-    differ by that much, even if each is steady over time.
+    The verdict is "slightly" slower or faster if the difference is statistically significant (``is_clear``) and at
+    least the fraction MATTERS. Otherwise the latencies count as the same, because identical tests can differ by up to
+    that fraction, even if each is steady over time.
     """
     ratio = statistics.ratio(b_ms, a_ms)
     return changes.slight(ratio, more_is_better=False) if is_clear and abs(ratio - 1) >= MATTERS else Change.SAME
@@ -567,7 +579,8 @@ def _verdict_on_name(
 ) -> tuple[Interval, Change]:
     """Return the confidence interval and the verdict for the requests of one name in two load tests.
 
-    They count as changed only if the whole interval lies beyond the factor by which identical tests can differ.
+    Even identical tests can differ by some factor. A change is reported only if the whole interval lies beyond that
+    factor.
     """
     if min(a.failures.ended, b.failures.ended) < whole_runs.NAME_REQUESTS_MIN:
         return NO_INTERVAL, Change.RARE
@@ -600,9 +613,9 @@ def _limit(run: Recording) -> Figure | None:
 
 
 def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
-    """Return whether both runs completed ``--dkv-find-limit`` with the same load and requirement.
+    """Whether both runs completed a search for the maximum throughput, with the same load and the same requirement.
 
-    Return None unless both runs are such searches.
+    Returns None if either run is not such a search (``--dkv-find-limit``).
     """
     before = _limit(a)
     after = _limit(b)
@@ -691,9 +704,10 @@ def _figures(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) ->
 
 
 def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
-    """Yield the rows of each event that both runs have.
+    """Yield the comparison's rows for each event, such as ``kill leader``, that both runs have.
 
-    If each run has a single list of events, those two lists are compared. Otherwise only identical lists are compared.
+    A run may contain several lists of events. If each run has only one list, the two lists are compared even if they
+    differ. Otherwise a list is compared only with an identical list in the other run.
     """
     pairs = list(product(tables_of(a.events), tables_of(b.events)))
     if len(pairs) > 1:
@@ -715,9 +729,9 @@ def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
 
 
 def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[ComparedRow]:
-    """Yield the row that compares the median write latency before a load test's first event.
+    """Yield the row that compares the median write latency before a load test's first event, such as ``kill leader``.
 
-    It has a row of its own, because reads and events would hide the effect of a slower flush.
+    This row reveals slower disk flushes. In the overall latency, reads and the events would hide them.
     """
     before, after = (table.median(0, system, "p50_ms", "writes") for table in (a, b))
     if before and after:
@@ -727,14 +741,14 @@ def _quiet_writes(system: str, a: EventTable, b: EventTable) -> Iterator[Compare
 
 
 Place = tuple[EventTable, int]
-"""A table, and the number of an event in it."""
+"""Identifies one event of a run, such as ``kill leader``: the table of its results, and its number in that table."""
 
 
 def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[ComparedRow]:
-    """Yield the rows that compare one event in two runs: one for each of EVENT_FIGURES, and one for failures.
+    """Yield the rows that compare one event in two runs: one for each quantity in EVENT_FIGURES, and one for failures.
 
-    A quantity that is 0 in both runs gets no row. If a value is missing, or the conditions differ (``are_alike`` is
-    false), the last row has no verdict.
+    A quantity that is 0 in both runs gets no row. If a run lacks a quantity, or the runs' conditions differ
+    (``are_alike`` is false), that quantity's row has no verdict and no further rows follow.
     """
     what = f"{EVENT}{a[1]}, {a[0].commands[a[1]]}"
     for figure, (unit, margin) in EVENT_FIGURES.items():
@@ -761,10 +775,11 @@ def _is_lengthened(system: str, a: Place, b: Place) -> bool:
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
-    """Whether a difference in recovery time is probably chance: a run has one round, and the median latencies agree.
+    """Whether a difference between two runs' recovery times after an event is probably due to chance.
 
-    The recovery time is measured against the p99 of its own run before the first event. So it also grows if that p99
-    happened to be low.
+    That is assumed if either run has only one round, and the median latencies during the event agree. Recovery is
+    measured against the run's own p99 latency before the first event, so it takes longer if that p99 happened to be
+    low.
     """
     if figure != RECOVERY or all(len(table.costs(number, system)) > 1 for table, number in (a, b)):
         return False

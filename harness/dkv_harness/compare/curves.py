@@ -27,7 +27,11 @@ def is_curve(path: Path) -> bool:
 
 
 def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) -> Comparison:
-    """Compare the limits and the rounds of each value that both curves have. Raises Refused."""
+    """Compare the results of two ``dkv-harness measure`` runs. Raises Refused.
+
+    For each factor value that both have, such as ``nodes=3``, it compares the throughput limits and the measurement
+    rounds.
+    """
     if not (is_curve(a) and is_curve(b)):
         raise Refused(
             "the output of `measure` can be compared only with another such output. To compare it with a single load "
@@ -100,6 +104,9 @@ def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator
 
 
 def _joined(value: Path, pattern: str) -> Recording | None:
-    """Return the runs in the folders that match as one run, which has the samples, verdicts and warnings of all."""
+    """Merge the runs in the subfolders of ``value`` that match ``pattern`` into one ``Recording``.
+
+    It has the samples, verdicts and warnings of all of them.
+    """
     runs = [recording.read(path.parent) for path in sorted(value.glob(f"{pattern}/{MANIFEST}"))]
     return pooling.joined(runs) if runs else None

@@ -1,8 +1,8 @@
-"""Suggests which adapter setting may have caused a violation.
+"""Adds a hint to a failed check if a setting of the system's adapter may have caused the failure. No I/O.
 
-An adapter is the class through which the testbed runs a system other than dkv. A new adapter's first violations often
-come from a default that does not fit its system. So if the run's observations match such a cause, the message of the
-violated check names the setting to look at. The verdict stays invalid. No I/O.
+An adapter is the class through which the testbed runs a system other than dkv. With a new adapter, checks often fail
+because a default setting does not fit the system. If the run's observations point to such a setting, the check's
+message names it. The check still counts as failed.
 """
 
 from __future__ import annotations
@@ -26,9 +26,15 @@ class Circumstances:
     """Observations from a run that suggest that a violation is due to a wrong setting in the system's adapter."""
 
     restarted_without_files: bool = False
-    """Whether a node was restarted although no node has written to its data directory."""
+    """Whether a node was restarted in a run in which no node wrote anything to its data directory.
+
+    This suggests that the system keeps its data only in memory.
+    """
     lost_old_writes: bool = False
-    """Whether a simulated power loss occurred on disks that are set to keep no unflushed writes, however old."""
+    """Whether a power loss was simulated with disks that discard every unflushed write, even an old one.
+
+    A real kernel would have written old data to disk by itself, and the system may rely on that.
+    """
     cas_never_created: bool = False
     has_transactions: bool = False
 

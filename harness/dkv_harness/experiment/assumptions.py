@@ -34,17 +34,19 @@ NOT_BEGUN = "it was not begun"
 
 
 Due = list[tuple[Fault, str | None]]
-"""Pairs of a fault and its outcome: "" if it fired (had an effect), None if that is undecided, and otherwise the reason
-why it did not fire.
+"""A list of planned faults, each paired with its outcome.
+
+The outcome is "" if the fault had an effect, and None if its effect is unknown. Any other string explains why the fault
+had no effect.
 """
 
 
 def due(faults: Sequence[Fault], records: Sequence[FaultRecord], until_s: float) -> Due:
-    """Return the planned faults that were begun or should have ended by ``until_s``, each with its outcome.
+    """Return the planned faults that should have had an effect by ``until_s``, each paired with its outcome.
 
-    The outcomes come from the same summary of the records (``bands``) that a report shows. If a fault was still active
-    when the run stopped, its effect was never checked, so its outcome is undecided. It counts neither as effective nor
-    as ineffective.
+    These are the faults that were begun, and those that were scheduled to end by ``until_s``. The outcomes are taken
+    from ``bands(records)``, the same summary that the report shows. If a fault was still active when the run stopped,
+    its effect was never checked. Its outcome is then None, and it counts as neither effective nor ineffective.
     """
     probed = {record.fault for record in records if record.phase is Phase.PROBE}
     words = {band.fault: _why_not_fired(band, band.fault in probed) for band in bands(records)}
@@ -97,10 +99,10 @@ def fired(due: Due) -> Assumption:
 
 
 def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
-    """Check the run's assumption that the leader changed at least once.
+    """Check that the leader changed at least once, in a run whose faults should have caused that.
 
-    The result is empty unless an effective fault could have removed a leader. ``leaders`` are all nodes that were seen
-    leading.
+    Return a list with the resulting ``Assumption``. The list is empty if no fault that took effect could have removed a
+    leader. ``leaders`` are all nodes that were seen as leader during the run.
     """
     families = (Family.KILL, Family.PAUSE, Family.PARTITION)
     able = (fault for fault, why in due if why == "" and fault.kind in KINDS and KINDS[fault.kind].family in families)
@@ -118,9 +120,9 @@ def failover(due: Due, leaders: Iterable[str]) -> list[Assumption]:
 
 
 def pace(planned: int, begun: int) -> Assumption:
-    """Check the run's assumption that a plan of one fault at a time, at a fixed interval, began all its faults.
+    """Check that all ``planned`` faults were begun, in a run that injects one fault at a time at a fixed interval.
 
-    A fault is skipped if the nodes do not recover from the previous one in time.
+    Such a run skips a fault if the nodes have not yet recovered from the previous one.
     """
     sentence = f"the nodes were back in time for {begun} of {planned} faults"
     return Assumption(name="pace kept", held=begun == planned, sentence=sentence)
@@ -141,7 +143,10 @@ def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
 
 
 def awake(lost_s: float) -> Assumption:
-    """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``runtime.awake_clock``."""
+    """Check the run's assumption that the testbed was never suspended.
+
+    ``lost_s`` is the total time for which it was suspended, as measured by ``runtime.awake_clock``.
+    """
     sentence = (
         f"the testbed was suspended for {lost_s:.1f} s, and its nodes with it"
         if lost_s
@@ -162,7 +167,10 @@ def disk_model(writeback_s: float) -> Assumption:
 
 
 def sequential(events: Iterable[Event]) -> Assumption:
-    """Return the assumption that each client ran one operation at a time, and none after an unknown outcome."""
+    """Check the run's assumption that each client ran one operation at a time.
+
+    A client must also not start another operation after one whose outcome is unknown.
+    """
     busy: set[int] = set()
     gone: set[int] = set()
     for event in events:

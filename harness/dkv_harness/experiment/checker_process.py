@@ -1,7 +1,7 @@
-"""The online checker's process, which ``SubprocessChecker`` starts beside an experiment.
+"""The process that checks an experiment's history for consistency while the experiment is running.
 
-It receives the history's events, and sends a ``CheckerReport`` at its start and whenever it has judged more. When its
-input ends, it sends the final report.
+``SubprocessChecker`` starts it and sends it the history's events. The process sends back a ``CheckerReport`` when it
+starts, whenever it has checked more events, and a final one when its input ends.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ NAME = "linearizability"
 JUDGE_INTERVAL_S = 0.3
 """The pause between two reports. A violation should be reported within two seconds."""
 INTERIM_STEPS_MAX = 100_000
-"""The search steps allowed per key and report, which take some tenths of a second. A key that needs more is tried again
-later, and checked in full at the end.
+"""The maximum number of search steps that the checker spends on one key for an interim report.
+
+That many steps take a few tenths of a second. A key that needs more is tried again for a later report, and is checked
+in full at the end.
 """
 NICE = 5
 """The niceness of the checker's process. It gives way to nodes and clients, since a slightly late report is
@@ -57,8 +59,8 @@ class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
 class HistoryChecker:
     """Checks a growing history and produces a ``CheckerReport`` on request. ``workload`` names the checker's model.
 
-    ``promise`` is the consistency level to check. If it is weaker than linearizability, it is checked only for the keys
-    that are not known to be linearizable, since a linearizable key satisfies every weaker level.
+    ``promise`` is the consistency level to check. Linearizability is checked first, and implies every weaker level. A
+    weaker level is therefore checked only for the keys that were not shown to be linearizable.
     """
 
     def __init__(self, workload: str, promise: Promise = Promise.LINEARIZABLE) -> None:
@@ -91,7 +93,11 @@ class HistoryChecker:
         return self._fed - self._judged
 
     def report(self, *, last: bool = False) -> CheckerReport:
-        """Report on everything fed so far. The ``Check`` is included only if it is invalid or ``last`` is set."""
+        """Check all events received so far, and return a report.
+
+        The report includes the detailed result (a ``Check``) only if a violation was found, or if ``last`` marks it as
+        the final report.
+        """
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else INTERIM_STEPS_MAX)
         except HistoryError as error:
@@ -152,7 +158,11 @@ def _violation(name: str, explanation: Explanation, detail: dict[str, Any]) -> C
 
 
 def _without_violation(judgement: Judgement) -> Check:
-    """Return the check for a history without violations: valid, or unknown with the keys that were not decided."""
+    """Return the result for a history in which no violation was found.
+
+    It is "valid" if the checker reached a decision on every key. Otherwise it is "unknown", and lists the undecided
+    keys.
+    """
     detail = {"keys": len(judgement.keys), "width": max((v.width for v in judgement.keys.values()), default=0)}
     if judgement.validity is Validity.VALID:
         return Check(name=NAME, validity=Validity.VALID, detail=detail)

@@ -22,11 +22,11 @@ WORK = "something was acknowledged"
 HARM = "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
-"""For a run to get a verdict, at least one in this many operations must succeed.
+"""The maximum number of attempted operations per successful one. A run with fewer successes gets no verdict.
 
-The number comes from 378 valid runs with a correct node implementation. Two of them, on a badly overloaded machine, had
-a lower share of successes, and the next worst had one in 60. A cluster that serves only until the first fault of a
-one-minute run may have one in 120.
+The limit is based on 378 valid runs of a correct implementation. Only two of them exceeded it, both on a badly
+overloaded machine. The next worst run needed 60 attempts per success. By comparison, a cluster that stops serving at
+the first fault of a one-minute run may need 120.
 """
 SUCCESSES_MIN = 10
 """The minimum number of successful operations for a run to get a verdict, even if the run is short.
@@ -39,7 +39,7 @@ SUCCESSES_ENOUGH = 1000
 It matters when the planned throughput far exceeds what the machine can do.
 """
 TRIES_MIN = 20
-"""The number of attempts after which a type of operation must have got at least one answer to count as tested."""
+"""The minimum number of attempts before a type of operation that never got an answer is reported as untested."""
 
 
 def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statistics: Mapping[str, Any]) -> Verdict:
@@ -76,11 +76,11 @@ def not_applicable(name: str, why: str) -> Check:
 def progress(
     first_write_s: float | None, unread: Mapping[str, Sequence[str]], bound_s: float, advice: str = ""
 ) -> Check:
-    """Check that the cluster served writes and reads again within ``bound_s`` after healing.
+    """Check that the cluster served writes and reads again within ``bound_s`` after all faults were ended.
 
-    ``first_write_s`` is the time from healing to the first acknowledged write, or None if there was none. ``unread``
-    maps each node to the keys that it could not read in time. ``advice`` is added to the message if exactly one node
-    could read all keys and others could not.
+    ``first_write_s`` is the time from the end of the faults to the first acknowledged write, or None if there was none.
+    ``unread`` maps each node to the keys that could not be read from it in time. If reads worked on only one node and
+    failed on the others, ``advice`` is added to the message.
     """
     wrong = []
     if first_write_s is None:
@@ -124,9 +124,10 @@ def equal_digests(last: Sequence[NodeSample], bound_s: float) -> Check | None:
 
 
 def equal_copies(digests: Mapping[str, str | None], after_s: float, time_s: float) -> Check:
-    """Check that the nodes of a system other than dkv hold equal data.
+    """Check that all nodes of a system other than dkv hold the same data.
 
-    ``digests`` are the hashes that its adapter computed for each node, ``after_s`` after healing.
+    ``digests`` maps each node to a hash of its data. The system's adapter computed the hashes ``after_s`` seconds after
+    all faults were ended.
     """
     holders: dict[str, list[str]] = {}
     for node, digest in digests.items():
@@ -188,10 +189,11 @@ def acknowledged(succeeded: int, asked: int = 0, least: int = 1) -> Check:
 
 
 def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
-    """Check that enough operations of the testbed's own clients succeeded. It is stricter than ``acknowledged``.
+    """Check that enough operations of the testbed's own clients succeeded for the run to be meaningful.
 
-    These clients send many operations, so up to SUCCESSES_MIN successes are required even of a short run, and at least
-    one must be a write. ``events`` is the history up to the moment when these clients stopped.
+    These clients send many operations, so this check is stricter than ``acknowledged``. Even a short run needs a
+    minimum number of successes, which is at most SUCCESSES_MIN. At least one success must be a write. ``events`` is the
+    history up to the moment when the clients stopped.
     """
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
     changed = any(event.type is EventType.OK and not only_reads(event) for event in events)
@@ -205,11 +207,11 @@ def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
 
 
 def _unanswered(events: Sequence[Event]) -> list[str]:
-    """Return a message for each type of operation that was tried often, but never got an answer.
+    """Return a message for each type of operation, such as ``cas``, that was tried often but never got an answer.
 
-    An answer is a success or a compare-and-set mismatch. If nearly all operations fail, a rare type may lack an answer
-    by chance. So a type is reported only if it would have had SUCCESSES_MIN answers at the lowest answer ratio of the
-    other types.
+    An answer is a success or a compare-and-set mismatch. If nearly all operations fail, a rarely used type may get no
+    answer by chance. To rule that out, take the lowest ratio of answers to attempts among the types that got answers. A
+    type is reported only if, at that ratio, its attempts should have got at least SUCCESSES_MIN answers.
     """
     ends = [event for event in events if event.type is not EventType.INVOKE]
     tries = Counter(event.f for event in ends)
@@ -229,10 +231,11 @@ def only_reads(event: Event) -> bool:
 
 
 def harmed(due: int, fired: int) -> Check:
-    """Check that at least half of the ``due`` planned faults had an effect (``fired``). If not, the result is unknown.
+    """Check that at least half of the planned faults had an effect. If not, the check's result is "unknown".
 
-    If only a few had no effect, for example because no node was free, that is reported as a failed assumption instead.
-    If most had no effect, the run did not test what its plan intended.
+    ``due`` is the number of planned faults, and ``fired`` is the number that had an effect. If most had none, the run
+    did not test what its plan intended. A few ineffective faults, for example because no node was available, pass this
+    check. They are reported separately, as a failed assumption of the run.
     """
     if 2 * fired >= due:
         return Check(name=HARM, validity=Validity.VALID, detail={"due": due, "fired": fired})

@@ -2,10 +2,10 @@
 
 Chaos runs use it on their backups, and scenarios on a restored or recovered cluster.
 
-Each written value has a time span in which it may have been the key's current value. The span starts when its write
-began. It ends when a later write is acknowledged, where "later" means begun after the first write was acknowledged. A
-copy is correct only if some moment during its creation lies in the spans of all its values. Only times that the clients
-measured are used, because the system's revisions are not trusted.
+For each write W there is a time span in which its value may have been the key's current value. The span starts when W
+began. It ends at the first acknowledgement of another write that began after W was acknowledged. A copy is correct only
+if the spans of all its values share a moment, and that moment lies within the time in which the copy was made. Only
+times that the clients measured are used, because the system's revisions are not trusted.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from dkv_harness.history.records import Check, Validity
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One write to a key. A delete has the ``value`` None, and an unknown outcome has ``acknowledged_s`` infinity."""
+    """One write to a key.
+
+    ``value`` is None for a delete. ``acknowledged_s`` is infinity if the write's outcome is unknown.
+    """
 
     value: str | None
     began_s: float
@@ -43,11 +46,14 @@ class Copy:
 
 Writes = Mapping[str, Sequence[Write]]
 BEGINNING = Write(None, -inf, -inf)
-"""The implicit first write of every key, which makes it absent."""
+"""A dummy delete that precedes all real writes of a key. It represents the key's initial state, absent."""
 
 
 def writes_of(events: Iterable[Event]) -> dict[str, list[Write]]:
-    """Return, for every key of a register history, the writes that took effect or may have."""
+    """Return the writes in a history of single-key (register) operations, by key.
+
+    Writes with an unknown outcome are included, and writes that definitely failed are not.
+    """
     found: dict[str, list[Write]] = {}
     for operation in pair(events):
         writes = found.setdefault(str(operation.key), [])

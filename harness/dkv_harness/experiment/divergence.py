@@ -1,7 +1,8 @@
-"""Finds the keys in which two dkv nodes differ, after their digests (hashes of all their data) have differed.
+"""Finds the keys whose values differ between two dkv nodes, once the hashes of their data (digests) have differed.
 
-It reads the local data of both nodes before they are paused or stopped. Invariant: it only adds detail to the message
-of a violation. If the nodes do not answer in time, the violation is reported without keys.
+It reads the local data of both nodes before they are paused or stopped. Invariant: the result only adds detail to the
+message of a violation, and never changes the verdict. If the nodes do not answer in time, the violation is reported
+without keys.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ class Row(NamedTuple):
         return f"{shown(self.value)} (revision {self.revision}{', with a TTL' if self.has_ttl else ''})"
 
     def from_char(self, start: int) -> Row:
-        """Drop the start of a value that is too long to be shown whole."""
+        """Return a copy for display, in which a long value is shown only from the character ``start`` on.
+
+        A value that is short enough to be shown whole is left unchanged.
+        """
         if start <= 0 or len(self.value) <= DESCRIPTION_CHARS_MAX:
             return self
         return self._replace(value=f"…{self.value[start:]}")
@@ -95,7 +99,10 @@ def differences(one: Mapping[str, Row], other: Mapping[str, Row]) -> Differences
 
 
 def diverged_pair(samples: Sequence[NodeSample]) -> tuple[int, str, str] | None:
-    """Return a group and two of its nodes that have different digests at the same index."""
+    """Find two nodes whose data hashes (digests) differ at the same log index of one Raft group.
+
+    Return (group, first node, second node), or None if there is no such pair.
+    """
     for group, replicas in shard_checks.by_group(samples).items():
         digested = {node: its for node, its in replicas.items() if its.digest}
         for one, other in combinations(digested, 2):
@@ -105,7 +112,10 @@ def diverged_pair(samples: Sequence[NodeSample]) -> tuple[int, str, str] | None:
 
 
 async def find(system: DkvSystem, observer: Observer) -> Divergence | None:
-    """Compare two nodes whose digests differ now. Returns None if there are none, or if they do not answer."""
+    """Find two nodes whose data hashes (digests) currently differ, and return the keys in which they differ.
+
+    Return None if there is no such pair of nodes, or if they do not answer.
+    """
     with suppress(TimeoutError, Unanswered):
         async with asyncio.timeout(SEARCH_S):
             while True:

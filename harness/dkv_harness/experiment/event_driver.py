@@ -1,7 +1,7 @@
-"""``EventDriver`` carries out a list of events, such as ``kill leader``, while a load runs.
+"""``EventDriver`` runs a list of commands (*events*), such as ``kill leader``, while a load is running.
 
-Each event gets a window: the span of time whose requests are measured for it. The first window is the quiet one, a
-baseline before any event.
+Each event has a measurement *window*: the period whose requests count towards that event's results. An extra first
+window, called "quiet", measures the baseline before any event.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ That covers an election, and leaves time to see whether latency has recovered.
 TAIL_S = 1.25
 """How long the load continues after the last measurement window.
 
-A request from that window that is still unanswered when the load stops has thus waited for over a second.
+It is over a second. So if a request from that window is still unanswered when the load stops, it has had at least that
+long to complete.
 """
 
 
@@ -54,11 +55,12 @@ def planned_windows(events: Sequence[Event], began_s: float) -> list[EventWindow
 
 
 class EventDriver:
-    """Runs scheduled events, such as ``kill leader``, in order, and then restores the cluster's previous faults.
+    """Runs scheduled commands (events), such as ``kill leader``, in order. Afterwards it restores the earlier faults.
 
-    ``windows`` holds the measurement windows: one for the baseline, and one per event. All are created at the start, so
-    that a test that ends early can report which events it missed. ``on_done`` is called with an event's number when its
-    command has ended. ``healed_s`` is the length of the window after a command that only ends a fault.
+    ``windows`` holds the periods over which requests are measured: one for the baseline, and one per event. All are
+    created at the start, so that a test that ends early can report which events never ran. ``on_done`` is called with
+    an event's number when its command has finished. ``healed_s`` is the length of the window after a command that only
+    ends a fault, such as ``heal``.
     """
 
     def __init__(
@@ -133,11 +135,11 @@ class EventDriver:
             self._sleep_until(before.to_s + TAIL_S)
 
     def _run_event(self, number: int, due_s: float, before: EventWindow) -> None:
-        """Run the command of event ``number`` at ``due_s``, and switch from the measurement window ``before`` to its
-        own.
+        """Run the command of event ``number`` at the time ``due_s``, and begin that event's measurement window.
 
-        If the command ends a fault, the switch happens only when the command has finished. The requests until then
-        still count in the fault's window.
+        ``before`` is the previous window, which this call ends. If the command ends a fault, as ``heal`` does, the
+        previous window stays open until the command has finished. Requests up to that moment thus count towards the
+        fault.
         """
         event = self._events[number - 1]
         window = self.windows[number]
@@ -190,21 +192,25 @@ class EventDriver:
             del self._running[future]
 
     def _settle(self, window: EventWindow, length_s: float) -> None:
-        """Wait until ``length_s`` after the end of the window's command, and then until no election is under way."""
+        """Wait until the measurement window is over, and then until no election is under way.
+
+        The window is over ``length_s`` after its event's command has finished.
+        """
         self._finish([*self._running])
         if self._sleep_until(max(window.at_s, window.done_s) + length_s):
             with suppress(HarnessError):
                 self._cluster.wait(_has_no_election, ELECTION_S, "the election")
 
     def _sleep_until(self, time_s: float) -> bool:
-        """Return True at ``time_s``, or False as soon as the test is cancelled."""
+        """Sleep until ``time_s`` and return True. If the test is cancelled meanwhile, return False at once."""
         return not self._cluster.cancelled.wait(max(0, time_s - CLOCK.now_s()))
 
 
 def overtakes(event: Event, earlier: Event) -> bool:
-    """Whether ``event`` starts at its scheduled time even if the command of the event ``earlier`` is still running.
+    """Whether ``event`` may start on time while the command of the event ``earlier`` is still running.
 
-    Only an event that just sends a signal to processes does so.
+    This is allowed only if ``event`` merely sends a signal, as ``kill`` does, and ``earlier`` waits for nodes, as
+    ``start`` does.
     """
     is_later = earlier.at_s is not None and event.at_s is not None and event.at_s - earlier.at_s > LEAD_S
     is_signal = event.definition in commands.PROCESSES and not event.definition.waits

@@ -97,7 +97,10 @@ def parse_events(text: str) -> tuple[Event, ...]:
 
 
 def parts_of(text: str) -> list[str]:
-    """Split a list at semicolons and line ends, and drop its comments. A file's name may contain a ``#``."""
+    """Split the text of an event list into items at semicolons and newlines, and remove ``#`` comments.
+
+    A ``#`` inside a file name does not start a comment.
+    """
     found = (part for line in text.splitlines() for part in re.findall(r"#.*|(\s*@[^;]*|[^;#]+)", line))
     return [part.strip() for part in found if part.strip()]
 
@@ -141,7 +144,10 @@ def _fits(form: Form, words: Sequence[str]) -> bool:
 
 
 def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
-    """Raise ValueError if an event names a node that is not in ``nodes`` and that no earlier event can have added."""
+    """Raise ValueError if an event refers to an unknown node.
+
+    The known nodes are ``nodes``, plus those that earlier ``add`` events will create.
+    """
     for event in events:
         if event.verb == "add":
             return

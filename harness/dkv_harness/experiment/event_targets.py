@@ -1,7 +1,7 @@
-"""Lets commands such as ``partition`` act on a ``Target`` (a system under test), with the injectors of ``chaos``.
+"""Lets commands such as ``partition`` act on any system under test (a ``Target``), not only on dkv.
 
-These injectors are the kernel's network and FUSE disks. They work for any system, but only from the process that
-started the system's nodes.
+The faults are injected as in ``chaos``, through network namespaces and FUSE file systems. These mechanisms can be
+controlled only by the process that started the system's nodes.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 
 
 def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
-    """Set up the kernel's network if these events need it and it is available, and return whether the nodes use it.
+    """Prepare to run the nodes in network namespaces, if the ``events`` inject link faults and this machine allows it.
 
-    Unless this process is already in the testbed's network namespace, it is replaced by ``command`` running in a new
-    one. So ``command`` must be this process's own command line.
+    Return whether the nodes will run in namespaces. If this process is not yet in the testbed's namespace, it
+    re-executes itself in a new one by running ``command``. So ``command`` must be this process's own command line.
     """
     is_needed = any(event.definition.needs in ON_LINKS for event in events)
     if not is_needed or network_kernel.obstacle() or relay.obstacle():
@@ -36,7 +36,10 @@ def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
 
 
 def uses_fuse(events: Sequence[Event]) -> bool:
-    """Whether nodes will keep their data on the testbed's FUSE disks for these events."""
+    """Whether the nodes will store their data on the testbed's FUSE file system.
+
+    They will if one of the ``events`` is a disk fault and FUSE works on this machine.
+    """
     return any(event.definition.needs is Ability.DISK for event in events) and mounts.obstacle() is None
 
 

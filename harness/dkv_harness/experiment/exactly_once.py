@@ -22,7 +22,10 @@ CHANGES = ("append", "add", "increment")
 
 @dataclass
 class _KeyWrites:
-    """The elements (or amounts) written to one key: ``certain`` if acknowledged, ``perhaps`` if of unknown outcome."""
+    """The list or set elements, or counter increments, that were written to one key.
+
+    ``certain`` has the acknowledged writes, and ``perhaps`` has those whose outcome is unknown.
+    """
 
     certain: list[Any] = field(default_factory=list)
     perhaps: list[Any] = field(default_factory=list)
@@ -57,7 +60,10 @@ def presence(
 
 
 def _first_missing(events: Sequence[Event], final: Event) -> Event | None:
-    """Return the acknowledgement of the first element that the final read lacks."""
+    """Return the ``ok`` event of the first acknowledged write whose element is missing from the read ``final``.
+
+    Return None if no element is missing.
+    """
     present = set(final.value or ())
     writes = (event for event in events if event.type is EventType.OK and event.f in CHANGES and event.key == final.key)
     return next((write for write in writes if write.value not in present), None)

@@ -54,9 +54,9 @@ READ_S = 5.0
 BUSY_KEYS = 3
 """How many of the most recently used keys are passed to faults that target keys in use."""
 CRASHES_EVERY = 4
-"""The number of status polls between two searches of the logs for crashes. These polls take about a second.
+"""The nodes' logs are searched for crashes once every this many status polls, which is about once a second.
 
-A search costs some milliseconds per minute of logs.
+A search costs a few milliseconds for each minute of log output.
 """
 OPTIONAL = frozenset({gossip_checks.NAME, ORDER, assumptions.AWAKE})
 """The checks and assumptions that a caller may leave out."""
@@ -215,10 +215,11 @@ class Experiment:
         self.work = checks.worked(self.events, counts[EventType.OK], counts[EventType.INVOKE])
 
     async def finish(self, after_reads: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Run the final phase: heal all faults, read all keys, and compare the nodes.
+        """Run the final phase of the experiment: heal all faults, read all keys, and compare the nodes.
 
-        If a violation has stopped the workload, pause every process instead, to preserve the data. ``after_reads`` is
-        an extra step of the caller that runs before the nodes are compared. It is skipped if a key was unreadable.
+        If a violation has already stopped the workload, every process is paused instead, to preserve the data. The
+        optional callback ``after_reads`` runs between the reads and the comparison. It is skipped if a key could not be
+        read.
         """
         if self.is_stopped:
             await self._find_divergence()
@@ -304,13 +305,20 @@ class Experiment:
         return figures.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:
-        """Return the violations found so far by the online checker, the caller, the invariants and ``self.order``."""
+        """Return the failed checks so far.
+
+        They come from the online history checker, the caller's own checks, the Raft invariants, and the check of the
+        order of revisions (``self.order``).
+        """
         judged = self._checker.report.checks if self._checker else ()
         found = (*judged, *self.own_violations(), *self.observer.invariants.violations.values(), self.order.violation)
         return [check for check in found if check is not None and check.validity is Validity.INVALID]
 
     def stop_if_violated(self) -> bool:
-        """Prepare the verdict of a run that was cancelled, and return whether it had found a violation by then."""
+        """Collect the check results of a run that was cancelled, so that a verdict can be built from them.
+
+        Return whether the run had found a violation before it was cancelled.
+        """
         judged = self._checker.report.checks if self._checker else ()
         self.checks += [check for check in judged if check.validity is Validity.INVALID and check not in self.checks]
         self.elapsed_s = self.elapsed_s or self.clock()

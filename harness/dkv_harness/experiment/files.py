@@ -44,8 +44,10 @@ class Manifest:
 
     ``network`` says what injects link faults: "kernel", or "hook" for the fault injection built into the nodes.
     ``versions`` has the version of each program involved. ``again`` is the command that repeats the run, if that is not
-    ``chaos --replay``. In the file, the options of ``cluster`` are stored at the top level. These options and
-    ``backups`` are in the manifest instead of the plan, because they do not affect what is drawn from the seed.
+    ``chaos --replay``.
+
+    ``cluster`` holds the cluster's options, which the JSON file stores as top-level fields. ``cluster`` and ``backups``
+    are stored here and not in plan.json, because they do not affect the faults and operations that the seed generates.
     """
 
     versions: dict[str, str]
@@ -63,13 +65,13 @@ class Manifest:
     """The consistency level that the run is checked against, if the user named one."""
     backups: int = 0
     started_in: str | None = None
-    """The working directory, if the user's node command or adapter may be relative to it."""
+    """The working directory of the run. It is recorded only if the user's node command or adapter may depend on it."""
     flood: str | None = None
     """The flood (background load of costly requests) that runs alongside the clients, such as ``batches 256``."""
     fingerprint: str = ""
-    """For a run in a series of seeds, a hash of the programs under test.
+    """A hash of the programs under test. It is set if the run is one of a series of seeds (``--seeds``).
 
-    It shows whether a stored verdict was obtained with the same programs.
+    It shows whether a stored verdict was obtained with the same programs as the current ones.
     """
 
 

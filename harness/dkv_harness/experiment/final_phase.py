@@ -45,9 +45,11 @@ BOUND_S = 20.0
 It includes a first write, and a read of every key at every node. That takes five seconds on an idle machine.
 """
 GOSSIP_BOUND_S = 75.0
-"""The time allowed from healing until gossip converges. A node that was declared dead refutes that within a second or
-two. The slow paths of Serf's ``local`` profile add up to 63 s: a node that failed long ago is dialled every 30 s, one
-that does not answer is given up after 18 s, and missed updates arrive with the state exchange, every 15 s.
+"""The time limit for all nodes' gossip membership lists to agree, counted from the end of all faults.
+
+Usually a node that was declared dead refutes that within a second or two. The worst case with Serf's ``local`` profile
+is 63 s, the sum of three delays. A node that failed long ago is contacted only every 30 s. A node that does not answer
+is declared failed after 18 s. Missed updates arrive with the state exchange, which runs every 15 s.
 """
 GROUPS_BOUND_S = 120.0
 """The maximum time allowed from healing until a sharded cluster has finished rebalancing its Raft groups.
@@ -68,10 +70,10 @@ LEAST_S = 2.0
 """The minimum time that each step of the final phase gets, even if the earlier steps used up the time limit."""
 POLL_S = 0.1
 COMPARE_S = 0.5
-"""The pause between two comparisons, each of which reads all data of all nodes."""
+"""The pause before the nodes' data is compared again. Each comparison reads all data of all nodes."""
 HEALED_KEY = "healed"
 ANY_NODE = "the cluster"
-"""The name that stands in for a node if the final reads go to the cluster as a whole, not to each node."""
+"""The label that is used instead of a node name if the final reads go to the cluster as a whole, not to each node."""
 PRIMARY_ONLY = "if only the primary is meant to serve reads, give the adapter `reads_at_followers = False`"
 MUTATIONS = {
     "register": "write",
@@ -129,9 +131,9 @@ class FinalPhase:
         return [*mended, self._progress(first_write_s, unread, events), self._presence(events, from_s)]
 
     def _progress(self, first_write_s: float | None, unread: dict[str, list[str]], events: Sequence[Event]) -> Check:
-        """Check that the cluster served writes and reads again after healing.
+        """Check that the cluster served writes and reads again after all faults were ended.
 
-        The time of a violation is set to that of the last operation that was served.
+        If the check fails, it is dated at the last operation that was served, because that is when the problem began.
         """
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
         check = checks.progress(first_write_s, unread, self._bound_s, advice)
@@ -257,9 +259,11 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _forget_gone(self) -> None:
-        """Complete the removal of each node that was asked to leave and is no longer a voter, but never confirmed that.
+        """Finish removing the nodes that were asked to leave and are no longer voters, but never confirmed that they
+        left.
 
-        A node that is killed while it leaves restarts as a non-member, and exits at once.
+        This happens if a node is killed while it is leaving. When it is restarted, it is no longer a member, and exits
+        at once.
         """
         voters = agreed_voters(self._world)
         for name in sorted(self._world.leaving.intersection(self._target.system.nodes)):
@@ -321,7 +325,10 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
 
     async def _equal_data(self, last: Sequence[NodeSample]) -> list[Check]:
-        """Check that all nodes hold the same data at rest. A system without digests gets no such check."""
+        """Check that all nodes hold the same data once the cluster is idle.
+
+        The check compares hashes of the data (digests). It is omitted for a system that provides no such hashes.
+        """
         if self._target.digests is None:
             check = checks.equal_digests(last, self._bound_s)
             return [onsets.dated(check, self._unequal_since_s(last))] if check else []
@@ -336,8 +343,8 @@ class FinalPhase:
     def _unequal_since_s(self, last: Sequence[NodeSample]) -> float:
         """Return the time at which the nodes' data began to differ.
 
-        That is when digests first differed at the same log index or, if they never did, when the first node fell
-        behind.
+        If two nodes ever reported different data hashes for the same log index, this is the first time that they did.
+        Otherwise it is the time at which the first node stopped applying entries.
         """
         if diverged := self._observer.invariants.violations.get(PREFIX):
             return diverged.time_s or 0.0

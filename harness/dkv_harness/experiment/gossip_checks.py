@@ -1,8 +1,10 @@
-"""The check "gossip converges": after healing, every member sees all members as alive, and no departed node as alive.
+"""The check "gossip converges": after all faults end, the nodes' gossip membership lists must be correct. No I/O.
 
-The final phase repeats this check until it holds. No I/O. Each node's view is checked separately. A node that runs but
-reports no role, or was removed, is not asked, and the others may see it in any status. Such a node is reported by the
-check "progress" and by the assumptions instead.
+Each member must list all members as alive, and must not list a departed node as alive. The final phase of an experiment
+repeats the check until it passes.
+
+A running node that reports no role, or reports that it was removed, is ignored. Its list is not checked, and the others
+may list it with any status. The check "progress" and the run's assumptions report such a node instead.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ NAME = "gossip converges"
 ALIVE = "alive"
 GONE = ("left", "failed")
 OUTSIDERS = ("", "removed")
-"""The roles of nodes that are currently not members: they do not answer, or report that they were removed."""
+"""The values of a node's role that exclude it from the gossip check: "" (it does not answer) and "removed"."""
 SHOWN_MAX = 3
 
 Views = Mapping[str, Mapping[str, str]]

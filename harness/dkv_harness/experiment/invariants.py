@@ -45,9 +45,13 @@ It is enough for nearly three hours, with five nodes sampled four times a second
 class Invariants:
     """Checks Raft's safety properties on the status samples of one Raft group, as the samples arrive.
 
-    ``groups`` has another instance for each further group of a sharded cluster. ``violations`` keeps the first
-    violation of each property. If ``exact_terms`` is false (see ``Target``), election safety, leader completeness and
-    durable state are not checked. If ``log_indexes`` is false, no check is reported, and the leaders are only recorded.
+    In a sharded cluster, ``groups`` holds one more instance for each additional group. ``violations`` keeps the first
+    violation of each property.
+
+    Two flags limit the checks for systems that report less. If ``exact_terms`` is false, a node's reported term may be
+    out of step with its role (see ``Target``). Election safety, leader completeness and durable state are then not
+    checked. If ``log_indexes`` is false, the system reports no log indexes. No check is reported then, and the class
+    only records the leaders.
     """
 
     exact_terms: bool = True
@@ -59,7 +63,10 @@ class Invariants:
     The key is ``(term, 0)``. For a system that reports no terms it is ``(0, n)``, where ``n`` numbers the leaders.
     """
     leading: set[tuple[str, int]] = field(default_factory=set)
-    """The processes whose latest sample reported the role of leader, as (node, incarnation) pairs. See ``feed``."""
+    """The node processes whose latest status said that they were the leader.
+
+    Each is a pair of the node's name and a number that changes at each restart (``life`` in ``feed``).
+    """
     elected: dict[int, NodeSample] = field(default_factory=dict)
     by_term: dict[int, NodeSample] = field(default_factory=dict)
     commits: dict[tuple[str, int], NodeSample] = field(default_factory=dict)
@@ -113,7 +120,9 @@ class Invariants:
                 )
 
     def checks(self) -> list[Check]:
-        """Return one check per invariant. They are unknown if no node ever reported its status."""
+        """Return the result of each invariant's check. The results are "unknown" if no node ever reported its
+        status.
+        """
         if not self.log_indexes:
             return []
         seen = Validity.VALID if self.samples else Validity.UNKNOWN
@@ -149,7 +158,8 @@ class Invariants:
     def _see_completeness(self, sample: NodeSample) -> None:
         """Check leader completeness: a leader's log must reach the highest commit index seen in any earlier term.
 
-        The leader's first sample is used. It may arrive before or after the sample with that commit index.
+        The check compares two status samples: the leader's first one, and the one that reported the commit index. They
+        may arrive in either order.
         """
         if not self.exact_terms:
             return
@@ -248,5 +258,8 @@ def is_at_rest(samples: Sequence[NodeSample]) -> bool:
 
 
 def _disk(sample: NodeSample) -> str:
-    """Return a name for the node's disk. Node names and identities are never reused, so each stands for one disk."""
+    """Return an identifier for the disk of the sampled node: the node's Raft identity, or its name if it reports none.
+
+    Neither is ever reused, so the same identifier always means the same disk.
+    """
     return sample.identity or sample.node

@@ -27,7 +27,10 @@ class LogFollower:
         self._polled_wall_s = time.time()
 
     async def run(self) -> None:
-        """Poll until cancelled. Returns at once for a system without processes, which has no folder ``nodes``."""
+        """Poll the sizes of the nodes' logs until cancelled.
+
+        Return at once if the folder ``nodes`` does not exist, which is the case for a system that runs no processes.
+        """
         while self._nodes.is_dir():
             self.poll()
             await asyncio.sleep(LOG_POLL_S)

@@ -26,12 +26,13 @@ RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 
 @dataclass(frozen=True)
 class Means:
-    """The ways of injecting faults (``Ability``) that are available for one system under test on this machine.
+    """Describes which ways of injecting faults (``Ability``) are available for one system on this machine.
 
-    ``adapter`` is None for dkv. ``usual`` are the abilities that ``--faults all`` uses. Those in ``on_request`` are
-    used only if the user asks for them. ``reasons`` and ``limits`` both map a missing ability to the reason why it is
-    missing. An entry in ``reasons`` makes ``--faults everything`` an error, whereas an ability in ``limits`` is just
-    skipped.
+    ``adapter`` is the system's adapter, or None for dkv. ``usual`` are the abilities that ``--faults all`` uses. Those
+    in ``on_request`` are used only if the user asks for them.
+
+    ``reasons`` and ``limits`` each map unavailable abilities to an explanation. They differ in their effect on
+    ``--faults everything``: it fails if ``reasons`` has an entry, but silently skips the abilities in ``limits``.
     """
 
     adapter: type[Adapter] | None
@@ -41,9 +42,10 @@ class Means:
     limits: Mapping[Ability, str]
 
     def kinds(self, faults: str | None, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
-        """Return the fault kinds that a plan of this seed may have, given the text of ``--faults``.
+        """Return the kinds of faults that a run with this seed may use. Raises UsageError.
 
-        None selects all that this machine can inject and that the system is meant to survive. Raises UsageError.
+        ``faults`` is the value of ``--faults``. If it is None, the result has every kind that this machine can inject
+        and that the system is meant to survive.
         """
         if faults is None:
             return self._offered(nodes, layout, seed)
@@ -104,10 +106,10 @@ class Means:
 
 
 def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
-    """Return the ``Means`` of a system on this machine. Raises UsageError.
+    """Work out which faults can be injected into ``system`` on this machine. Raises UsageError.
 
-    ``no_kernel`` says why the nodes do not run in network namespaces, where the kernel can cut their links. It is None
-    if they do.
+    ``no_kernel`` is None if the nodes run in network namespaces, where the kernel can cut their links. Otherwise it is
+    the reason why they do not.
     """
     no_relay = f"link faults need network namespaces, but {no_kernel}" if no_kernel else relay.obstacle()
     if system == "dkv":
@@ -130,16 +132,19 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
 
 
 def clocks_of(kinds: Iterable[str]) -> list[str]:
-    """Return the clocks ("monotonic", "wall") that these fault kinds set. Kinds outside the catalog set none."""
+    """Return the names of the clocks ("monotonic", "wall") that these kinds of faults change.
+
+    Kinds that are not in the fault catalog are assumed to change no clock.
+    """
     needs = {ability for kind in kinds if kind in KINDS for ability in KINDS[kind].needs}
     return [which for which, ability in CLOCKS.items() if ability in needs]
 
 
 def _without_unasked_restarts(kinds: Sequence[str], named: set[str]) -> tuple[str, ...]:
-    """Return ``kinds`` without the faults that terminate a process, except for those that the user has ``named``.
+    """Remove the faults that restart a node from ``kinds``, for a system that keeps no data on disk.
 
-    This is for a system that keeps nothing on disk. Naming a family counts as naming all its kinds. The exceptions are
-    the families ``partition`` and ``messages``, in which only some kinds kill a node.
+    Such a fault is kept if the user asked for it, that is, if ``named`` contains its name or its family. The family
+    names ``partition`` and ``messages`` do not count as asking for it, because only some of their faults kill a node.
     """
     words = named - {Family.PARTITION, Family.MESSAGES}
     lasting = (Family.PAUSE, Family.SLOW)

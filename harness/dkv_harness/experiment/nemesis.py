@@ -37,8 +37,9 @@ The wait is needed because membership changes, and node starts on a busy machine
 OBSTACLE_TIMEOUT_S = 20.0
 """How long a fault waits for a conflicting condition to end: unrepaired file damage, or a membership change."""
 BOTH_LEAD_S = 1.0
-"""How long a fault that waited for a failover stays active after it, so that clients reach both the old leader and the
-new one.
+"""How long a fault stays active after a new leader has taken over, if the fault was waiting for that failover.
+
+In this time clients can reach both the old leader and the new one.
 """
 POLL_S = 0.1
 TICK_S = 0.001
@@ -49,11 +50,12 @@ clock, and waiting for it would never end.
 
 @dataclass
 class Nemesis:
-    """Runs the faults of a plan against a ``World``.
+    """Injects and heals the faults of a plan at their planned times. ``World`` gives access to the system under test.
 
-    ``clock`` is the run's clock. ``record`` receives the lines of faults.jsonl. ``active`` describes the current
-    faults, by number. ``own_kinds`` are kinds that the caller supplies in addition to the catalog's. If ``prolong`` is
-    given, it is awaited when a fault's time is over, and the fault is healed only after it returns.
+    ``clock`` is the run's clock. ``record`` is called with each record for faults.jsonl. ``active`` describes the
+    current faults, by fault number. ``own_kinds`` are extra kinds of faults that the caller defines. ``prolong`` is an
+    optional async callback that can extend a fault: it is awaited when the fault's time is up, before the fault is
+    healed.
     """
 
     world: World
@@ -74,11 +76,11 @@ class Nemesis:
                 group.create_task(self._run_fault(fault))
 
     async def run_steadily(self, faults: Sequence[Fault], end_s: float) -> None:
-        """Run the faults one at a time, each once all nodes have recovered from the one before.
+        """Run the faults one at a time. Before each, wait until all nodes have recovered from the previous fault.
 
-        If the nodes have not recovered by the time that the next fault is due, the waiting fault is not run and stays
-        in ``skipped``. Without this wait, dense faults on a slow machine would hit nodes that are still starting, and
-        there would be no acknowledged writes to lose.
+        If that wait lasts until the following fault is due, the waiting fault is dropped and listed in ``skipped``.
+        Without the wait, frequent faults on a slow machine would hit nodes that are still starting. No writes would be
+        acknowledged, so the run could not detect lost writes.
         """
         self.skipped = {fault.number for fault in faults}
         healed_s = -inf
@@ -133,9 +135,9 @@ class Nemesis:
     async def _until_failover(self, fault: Fault, injection: Injection) -> None:
         """If the fault has the parameter ``FAILOVER_S``, wait until a node that the fault did not hit is the leader.
 
-        The value of that parameter limits the wait. Returns at once if the other nodes report no roles, since no
-        failover could be seen. A single node without a role, such as a witness, does not end the wait as long as
-        another node reports that it is a follower.
+        The parameter's value is the time limit. If the system does not report Raft roles, a failover cannot be
+        observed, so this returns at once. The system counts as reporting roles if any node says that it is a follower
+        or candidate, even if another node, such as a witness, reports no role.
         """
         give_up = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0)
         has_waited = False
@@ -192,10 +194,10 @@ class Nemesis:
         return ""
 
     async def _chosen(self, kind: Kind, fault: Fault, rng: random.Random) -> tuple[str, ...]:
-        """Choose the nodes that the fault hits. If other faults use them all, wait ``FREE_NODE_TIMEOUT_S`` at most.
+        """Choose the nodes for the fault. If other faults occupy all nodes, wait up to ``FREE_NODE_TIMEOUT_S`` for one.
 
-        A fault that causes an outage waits until no node is in use and all have recovered: right after another outage
-        there would be no new writes to lose.
+        A fault that takes the whole cluster out of service waits until all nodes are free and have recovered. Directly
+        after another outage there would be no new writes, so the fault could not expose lost writes.
         """
         cluster = ClusterShape(len(self.world.survey.names))
         outage = kind.lost(fault, cluster) > cluster.spare

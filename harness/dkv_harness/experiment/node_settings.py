@@ -17,10 +17,10 @@ CONFIGURATION = "dkv.toml"
 TABLES = {"scrub_interval_s": "integrity"}
 """Maps a dkv setting to its table in the TOML configuration file. Unlisted settings go into ``[raft_options]``."""
 NEWEST_LIMIT = "journal_bytes"
-"""The setting by which the testbed detects a dkv version that accepts very small size limits.
+"""The name of the dkv setting that shows whether a dkv version accepts very small size limits.
 
-A version that knows this setting accepts all the small limits that chaos runs use. Older versions refuse some of them,
-and silently raise others.
+Any version that knows this setting accepts all the small limits that chaos runs use. Older versions reject some of
+those limits, and silently increase others.
 """
 PROBE_S = 60.0
 """The timeout for a trial start of a node, which is expected to exit because of an unknown setting.
@@ -32,8 +32,8 @@ It is long because a wrapper such as ``uv run`` may have to install dkv first.
 def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
     """Return the dkv settings for a run of this plan.
 
-    If the plan has episodes (steps that interrupt Raft activities), their small size limits are added, provided that
-    the nodes' version accepts them.
+    A plan of episodes (steps that interrupt Raft activities) also asks for very small size limits, such as for log
+    files. These are included only if the dkv version that ``node_command`` starts accepts them.
     """
     limits = plan.episodes.limits if plan.episodes else {}
     if limits and node_command is not None and not accepts_small_limits(node_command):
@@ -45,9 +45,9 @@ def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
 def accepts_small_limits(node_command: str) -> bool:
     """Whether the dkv version that ``node_command`` starts accepts very small size limits.
 
-    To find out, a node is started with an unknown setting. Every version refuses that, and lists the settings that it
-    knows. The data directory is given as a plain file, so that no node starts even if a wrapper replaces the
-    configuration with its own.
+    To find out, this starts a node with an invalid setting. Every version then exits and lists the settings that it
+    knows, and the list is searched for ``NEWEST_LIMIT``. A wrapper script might replace the invalid configuration with
+    its own. To keep the node from really starting in that case, its data directory is set to a plain file.
     """
     with tempfile.TemporaryDirectory() as folder:
         command = configured(Path(folder), node_command, {"unknown": 0})

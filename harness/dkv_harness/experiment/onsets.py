@@ -1,7 +1,8 @@
-"""Computes the *onset* of a violation that the final checks find: the last moment at which all looked correct.
+"""Estimates when a problem that the final checks found really began. That time is called its *onset*. No I/O.
 
-Such a violation is declared when a timeout expires, which may be a minute after its cause. The reports show the faults,
-operations and log lines around a check's time, so that time must be the onset. No I/O.
+The final checks report a violation only when a timeout expires, which may be a minute after the cause. The reports show
+the faults, operations and log lines around the time of a failed check. That time is therefore set to the last moment at
+which everything still looked correct.
 """
 
 from __future__ import annotations
@@ -54,8 +55,8 @@ class Onsets:
         It is correct if it equals the leader's list, or if the node's log is still too short to contain that list.
         """
         self._voters: dict[int, tuple[set[str], int]] = {}
-        """For each Raft group: the leader's voters, and the leader's last log index when these voters were
-        first seen.
+        """For each Raft group: the leader's current set of voters, and its last log index when it first reported that
+        set.
         """
 
     def feed(self, samples: Sequence[NodeSample]) -> None:
@@ -75,5 +76,5 @@ class Onsets:
                     self.voters_last_right_s[group, node] = samples[0].time_s
 
     def stalled_s(self, nodes: Iterable[str]) -> float:
-        """Return when the first of these nodes stopped applying new entries."""
+        """Return the earliest time at which one of these nodes stopped applying new log entries."""
         return min((self._furthest[node].time_s for node in nodes if node in self._furthest), default=0.0)

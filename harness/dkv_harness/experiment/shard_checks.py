@@ -73,11 +73,14 @@ def by_group(samples: Sequence[NodeSample]) -> dict[int, dict[str, NodeSample | 
 
 
 def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_zones: bool = False) -> list[Check]:
-    """Check a sharded cluster at rest: prepared transactions, slot owners, placement and equal replicas.
+    """Run the final checks of an idle sharded cluster, and return their results.
 
-    ``after_s`` is the time since everything was healed. Zones take precedence over an even spread, so with
-    ``has_zones`` replicas and leaderships need not be spread evenly over the nodes. Leaderships may also be uneven
-    while the balancer avoids a node that was slow or unstable, which it does for up to ten minutes.
+    They cover leftover prepared transactions, the owners of slots, the placement of replicas, and equal data in each
+    group's replicas. ``after_s`` is the time since all faults were ended.
+
+    Replicas and leaders must normally be spread evenly over the nodes. With ``has_zones`` this is not required, because
+    the spread over zones takes precedence. Leaders may also be spread unevenly while the balancer avoids a node that
+    was slow or unstable, which it does for up to ten minutes.
     """
     replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
     for sample in samples:

@@ -70,8 +70,10 @@ class Target:
     members: Members | None = None
     gossip: Gossip | None = None
     exact_terms: bool = True
-    """Whether a node reports its role and its term as of the same moment. etcd reports the term of the last entry that
-    it applied, so two of its leaders may seem to share a term.
+    """Whether the role and the term in a node's status always refer to the same moment.
+
+    This is false for etcd, which reports the term of the last entry that it applied. Two etcd leaders may therefore
+    appear to have the same term.
     """
     watch: Watches | None = None
     pipeliner: MakePipeliner | None = None
@@ -96,9 +98,15 @@ class Target:
     If it is set, the verdict suggests adapter settings that may explain a violation.
     """
     for_workload: Callable[[Client], Client] = lambda client: client
-    """Wraps one of the system's clients for the workload. The clients from ``client_at`` are wrapped already."""
+    """A function that wraps a plain client of the system in whatever the workload needs.
+
+    ``client_at`` applies it itself, so its clients must not be wrapped again.
+    """
     hear_start: Callable[[Callable[[str], None]], None] = lambda _: None
-    """Registers a callback that, during a slow start, periodically receives a text saying what the start waits for."""
+    """A function that registers a progress callback for the start of the system.
+
+    During a slow start, the callback is called periodically with a text that says what is being waited for.
+    """
     promise: str = Promise.LINEARIZABLE
     """The consistency level that the history is checked against."""
     log_indexes: bool = True
@@ -133,9 +141,10 @@ class Target:
 def set_up(
     spec: ClusterSpec, pair: Pair, out: Path, *, kernel: KernelNetwork | None = None, **manifest: Any
 ) -> tuple[Target, RunFiles]:
-    """Open the run directory ``out``, and create in it the cluster for the plan in ``pair``, without starting it.
+    """Prepare a run in the directory ``out``: open its files, and create its cluster without starting it.
 
-    ``manifest`` has the fields of the manifest that only the caller knows. Raises HarnessError.
+    ``pair`` is the run's plan with its list of operations. ``manifest`` has additional fields for manifest.json. Raises
+    HarnessError.
     """
     plan, operations = pair
     files = RunFiles(out, new_manifest(plan, spec, **manifest), plan, operations)
@@ -221,9 +230,10 @@ def workloads_of(adapter: type[Adapter] | None) -> list[str]:
 
 
 def lacking(adapter: type[Adapter], workload: str) -> set[str]:
-    """Return the operations to leave out of a plan for this adapter.
+    """Return the names of the operations that this adapter's system cannot run, so that a plan can leave them out.
 
-    In the workload ``txn`` that is only ``delete``, because an adapter's transactions cannot delete.
+    For the workload ``txn`` the result is always just ``delete``, because transactions through an adapter cannot delete
+    keys.
     """
     return set(registry.OPERATIONS) - set(adapter.operations) if workload != TXN.name else {"delete"}
 
@@ -257,7 +267,7 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
 
 
 def _dkv_target_for(calls: Calls, system: DkvSystem) -> Target:
-    """Make the ``Target`` of a dkv cluster with the workload's kinds of clients."""
+    """Make the ``Target`` of a dkv cluster, with clients suited to the kind of ``calls`` that the workload makes."""
     rough: MakeClient = RoughClient
     leases = None
     if calls is Calls.LOCKS:

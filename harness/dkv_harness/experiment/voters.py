@@ -57,10 +57,10 @@ def _pairs_with_same_log(replicas: Replicas) -> Iterator[tuple[str, str]]:
 
 
 def _has_applied_whole_log(replica: NodeSample | ReplicaSample) -> bool:
-    """Whether the log has entries, and all are committed and applied.
+    """Whether the replica's log is not empty, and all its entries are committed and applied.
 
-    ``applied`` alone does not show that. It comes from the request for the digest, whereas the voters, ``last`` and
-    ``commit`` come from the request for the status.
+    Comparing ``applied`` with ``last`` is not enough, because a sample combines two requests made at different times.
+    ``applied`` comes from the digest request. The voters, ``last`` and ``commit`` come from the status request.
     """
     return 0 < replica.last == replica.commit <= replica.applied
 

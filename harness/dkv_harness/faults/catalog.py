@@ -118,10 +118,10 @@ _KINDS: tuple[type[Kind], ...] = (
     shards.KillInMove,
 )
 UNLISTED = {fault.name: fault for fault in SIMPLE_FAULTS if all(kind.name != fault.name for kind in _KINDS)}
-"""The simple faults (``SIMPLE_FAULTS``) for which ``_KINDS`` has no kind of chaos fault.
+"""The simple faults (``SIMPLE_FAULTS``) that have no explicit implementation for chaos runs in ``_KINDS``.
 
-A kind is generated for each of them. It is used only if ``--faults`` names it, so that adding a simple fault does not
-change the plan of any existing seed.
+An implementation is generated for each of them. It is used only if ``--faults`` names it, so that adding a simple fault
+does not change the plan that any existing seed produces.
 """
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in (*_KINDS, *map(slow.kind_of, UNLISTED.values()))}
 ALL = "all"
@@ -134,9 +134,9 @@ ISOLATE = "isolate"
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})
 """The fault families that ``--faults all`` never includes, for any system."""
 ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER}
-"""The only fault families that may use a system's optional injection mechanisms, which ``--faults all`` omits.
+"""The fault families that may use a system's optional injection mechanisms, such as FUSE disks or link delays.
 
-All other families behave the same whether or not these mechanisms are available.
+``--faults all`` does not use these optional mechanisms. Every other family behaves the same with or without them.
 """
 BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name, *UNLISTED})
 """The kinds of faults that are used only if ``--faults`` names them, never via a family, ``all`` or ``everything``.
@@ -155,13 +155,14 @@ def asked(
     reasons: Mapping[Ability, str] | None = None,
     limits: Mapping[Ability, str] | None = None,
 ) -> tuple[str, ...]:
-    """Parse the text of ``--faults`` into the kinds that can be injected into a system of ``nodes`` nodes.
+    """Parse the value of ``--faults`` into the kinds of faults that can be injected into a cluster of ``nodes`` nodes.
 
-    Raises UsageError for a word that selects no such kind, because the user would believe that the fault was tested.
+    If a name in ``text`` selects no injectable fault, raise UsageError. Ignoring it would let the user believe that the
+    fault was tested.
 
-    ``on_request`` holds further abilities, which ``all`` does not use. ``reasons`` and ``limits`` both map a missing
-    ability to the reason why it is missing. ``everything`` is an error if ``reasons`` has any entry, whereas it
-    silently skips the abilities in ``limits``.
+    ``abilities`` are the injection mechanisms that ``all`` uses, and ``on_request`` are additional ones that it does
+    not. ``reasons`` and ``limits`` each map unavailable mechanisms to an explanation. The value ``everything`` fails if
+    ``reasons`` has an entry, but silently skips the mechanisms in ``limits``.
     """
     able = {name: {*abilities, *(on_request if kind.family in ON_REQUEST else ())} for name, kind in KINDS.items()}
     words = [word for part in text.split(",") if (word := part.strip()) not in ("", NONE)]

@@ -1,8 +1,8 @@
-"""Tracks the nodes whose files were damaged, so that they stay a minority in every Raft group.
+"""Tracks the nodes whose files the testbed has damaged, so that they stay a minority in every Raft group.
 
-Invariant: the nodes that count as damaged are fewer than half of the voters of the smallest group. They are then a
-minority wherever replicas move in the meantime. A node counts as damaged until it votes again and has caught up. If the
-system does not check its files on start, the node counts as damaged for the rest of the run.
+Invariant: the number of damaged nodes is less than half the number of voters of the smallest group. They are then a
+minority in every group, even if replicas move between nodes. A node counts as damaged until it is a voter again and has
+caught up. If the system does not verify its files on start, the node counts as damaged for the rest of the run.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.survey.survey import claimant_among
 
 VOTING = ("leader", "follower", "member")
-"""The roles that a node reports when it is a voting member under its current identity."""
+"""The roles with which a node reports that it is currently a voting member of the cluster."""
 
 Groups = Mapping[int, Mapping[str, NodeSample | ReplicaSample]]
 """The status of each replica, by Raft group and then by node. Nodes that do not answer are absent."""
@@ -46,8 +46,9 @@ class Damaged:
         self.unmended[name] = Unmended(what, at_s, commits)
 
     def see(self, samples: Mapping[str, NodeSample], at_s: float) -> None:
-        """Stop tracking the damaged nodes that are repaired or no longer members, given a poll that began at
-        ``at_s``.
+        """Update the set of damaged nodes from the status ``samples`` of a poll that began at ``at_s``.
+
+        Nodes that are repaired, or are no longer members, are removed from the set.
         """
         groups = by_group(samples.values())
         for name, unmended in list(self.unmended.items()):
@@ -106,10 +107,10 @@ def by_group(samples: Iterable[NodeSample]) -> Groups:
 
 
 def voters_min(groups: Groups, present: Collection[str]) -> int:
-    """Return the number of voters of the smallest group, counting only ``present`` nodes; 0 if no node answers.
+    """Return the number of voters in the smallest Raft group, or 0 if no node has answered.
 
-    Every voter's configuration counts, not only the leader's: a promotion that the leader has just appended may still
-    be rolled back.
+    Only nodes in ``present`` are counted. The minimum is taken over every voter's view of the membership, not only the
+    leader's. The reason is that the leader may have just promoted a node, and that change can still be rolled back.
     """
     sizes = []
     for replicas in groups.values():

@@ -102,10 +102,10 @@ async def _watch_network(count: Callable[[], Awaitable[Counts]]) -> Evidence:
 
 
 async def _watch_hooks(world: World, ends: Collection[Link], effects: Collection[str]) -> Evidence:
-    """Return an async function that reports whether the nodes' counters of ``effects`` have grown since this call.
+    """Return an async function that reports whether a link fault has affected any message since this call.
 
-    Each link in ``ends`` is a pair of the node that counts and its peer. A node's counters restart at 0 when the node
-    restarts.
+    It compares the nodes' own counters for the named ``effects``, such as "delayed". Each pair in ``ends`` is (the node
+    whose counters are read, its peer). A node's counters go back to 0 when the node restarts.
     """
 
     async def count() -> Counts:
@@ -170,7 +170,10 @@ async def watch_cpus(world: World, names: Sequence[str]) -> Evidence:
 
 
 async def disks_were_hit(world: World, names: Sequence[str], faults: Mapping[str, Any]) -> bool | None:
-    """Whether ``faults`` have failed or delayed an operation of one of these disks since they were last set."""
+    """Whether the disk ``faults`` have failed or delayed at least one disk operation on one of these nodes.
+
+    Only operations since the faults were last set count.
+    """
     if world.disks is not None:
         return any([await world.disks.disk_effects(name) for name in names])
     return any_of(await asyncio.gather(*(_disk_was_hit(world, name, faults) for name in names)))

@@ -1,10 +1,10 @@
-"""Defines ``Fault``, the data of one planned fault, and ``Kind``, the interface of every kind of fault.
+"""Defines ``Fault``, the data of one planned fault, and ``Kind``, the interface that every type of fault implements.
 
-A kind draws its parameters from a seed, knowing only the number of nodes. Its targets are roles (such as "leader",
-"follower" or "any") or names of nodes. A role is resolved to nodes only when the fault is injected.
+A ``Kind`` chooses a fault's parameters at random from a seed, knowing only the number of nodes. The targets are node
+names or roles, such as "leader", "follower" or "any". A role is resolved to a node only when the fault is injected.
 
-Invariant: a plan holds nothing that depends on how the run went. Such facts, for example which nodes were hit and when,
-are recorded in faults.jsonl instead.
+Invariant: the plan of a run contains nothing that depends on what happens during the run. Such facts, for example which
+nodes were hit and when, are recorded in faults.jsonl instead.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ if TYPE_CHECKING:
 
 
 class Family(StrEnum):
-    """A group of kinds that ``--faults`` selects by one word. A kind's own name may be given as well."""
+    """A group of related kinds of faults, such as all partitions.
+
+    ``--faults`` accepts the name of a family, or of a single kind.
+    """
 
     KILL = "kill"
     PAUSE = "pause"
@@ -50,11 +53,15 @@ class Family(StrEnum):
 
 
 FAILOVER_S = "failover_s"
-"""The name of a parameter that any fault may have. Such a fault stays active beyond its planned duration until another
-node leads. The parameter's value limits that wait, in seconds from the fault's planned start.
+"""The name of an optional fault parameter that extends the fault until another node has become leader.
+
+Any fault may have it. Its value is the time limit for that wait, in seconds from the fault's planned start.
 """
 UNTIL_SERVED = "until_served"
-"""The name of a fault parameter. Such a fault stays active until a check has shown whether the other nodes serve."""
+"""The name of an optional fault parameter that extends the fault for a liveness check.
+
+The fault stays active until ``chaos.liveness`` has found out whether the unaffected nodes still serve requests.
+"""
 
 
 Evidence = Callable[[], Awaitable[bool | None]]
@@ -63,9 +70,10 @@ Evidence = Callable[[], Awaitable[bool | None]]
 
 @contextmanager
 def if_interrupted(detail: str) -> Iterator[None]:
-    """If the ``with`` block is cancelled, attach the description ``detail`` to the cancellation.
+    """A context manager that adds the text ``detail`` as a note to a ``CancelledError`` raised in its block.
 
-    The fault's record then has a description even though the run stopped before ``inject`` could return one.
+    A fault's ``inject`` normally returns a description for the run's records. If the run stops during ``inject``, this
+    note is recorded instead.
     """
     try:
         yield
@@ -119,9 +127,10 @@ class ClusterShape:
 
 @dataclass(frozen=True, slots=True)
 class Injection:
-    """The result of injecting a fault: which nodes and links it hit, and when. Probing, healing and the records use it.
+    """The result of injecting a fault: which nodes and links it hit, and when.
 
-    ``facts`` holds numbers by node that the kind needs later.
+    It is passed to the fault's ``probe`` and ``heal``, and is used for the run's records. In ``facts``, a fault can
+    store one number per node for its own later use.
     """
 
     nodes: tuple[str, ...] = ()
@@ -134,8 +143,10 @@ class Injection:
     injection.
     """
     was_felt: bool | None = None
-    """Whether the fault had an observed effect. It is set if the fault is already complete when it has been
-    injected.
+    """Whether the fault was seen to have an effect.
+
+    It is set only for faults whose effect is already known when ``inject`` returns. Other faults set ``evidence``
+    instead.
     """
     torn: tuple[str, ...] = ()
     """The nodes at which a power loss has torn a write."""
@@ -152,16 +163,21 @@ class Kind(ABC):
     needs: ClassVar[frozenset[Ability]]
     nodes_min: ClassVar[int] = 1
     claims: ClassVar[bool] = True
-    """Whether the fault reserves its nodes until it is healed. No other reserving fault is injected into
-    those nodes.
+    """Whether the fault has exclusive use of its nodes until it is healed.
+
+    Two faults that both have this flag are never active on the same node at once.
     """
     changes_voters: ClassVar[bool] = False
-    """Whether a Raft group may have fewer voters during the fault, so that damaged nodes might not be a minority."""
+    """Whether the fault may reduce the number of voters in a Raft group.
+
+    This matters because nodes with damaged files might then no longer be a minority.
+    """
 
     @property
     def awaits_join(self) -> bool:
-        """Whether recovery from this fault needs a node to join the cluster, which takes longer than a plan
-        allows for.
+        """Whether a node has to join the cluster before the cluster has recovered from this fault.
+
+        A join takes longer than the recovery time that a run's plan allows after a fault.
         """
         return self.changes_voters or self.family is Family.CORRUPTION
 
@@ -177,10 +193,11 @@ class Kind(ABC):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft: ...
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """Return the variant of the drawn fault for its ``turn``-th use under ``chaos --budget``.
+        """Return a variant of the randomly drawn fault ``draft``. By default there is only one, the draft itself.
 
-        Consecutive values of ``turn`` go through all variants. Add new targets here rather than in ``draw``, because a
-        change to ``draw`` would change the plan of every seed.
+        ``chaos --budget`` passes a counter as ``turn``, so that successive uses of the fault cycle through all its
+        variants. Add new targets here rather than in ``draw``, because changing ``draw`` would change the plan that
+        every seed produces.
         """
         return draft
 

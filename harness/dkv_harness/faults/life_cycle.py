@@ -17,9 +17,9 @@ from dkv_harness.faults.fault import Evidence, Injection
 from dkv_harness.history.records import FaultRecord, Phase
 
 HOLD_S = 1.5
-"""How much longer a chaos run keeps a fault active if it has had no effect yet.
+"""The maximum extra time for which a chaos run keeps a fault active if it has had no effect yet.
 
-Even an idle link carries a ping within that time.
+This is enough for a link fault to affect a message, because even an idle link carries a ping within that time.
 """
 POLL_S = 0.05
 
@@ -92,7 +92,9 @@ class LifeCycle:
         return bool(self.fired)
 
     async def heal(self, healing: Awaitable[object]) -> None:
-        """Await the healing. A HarnessError is recorded, and raised again."""
+        """Await ``healing``, which ends the fault, and record that. If it raises HarnessError, record and re-raise the
+        error.
+        """
         began_s = self.clock()
         try:
             await healing

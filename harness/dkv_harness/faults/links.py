@@ -1,7 +1,8 @@
-"""Combines the link faults that are active at the same time, and gives the network the whole resulting state.
+"""Combines all link faults that are active at the same time, and applies the combined result to the network.
 
-A link is one direction between two nodes. A fault either cuts it, or gives it a shape (delay, loss, duplication and so
-on). The cuts are the union of all faults' cuts. Shapes are combined as if a message passed through one after the other.
+A link is one direction between two nodes. A fault either cuts it, or gives it a *shape*: a delay, loss, duplication and
+so on. A link is cut if any fault cuts it. Several shapes on one link are combined as if each message passed through all
+of them in turn.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ def combine(first: Shape, second: Shape) -> Shape:
 
 
 def overlaid(first: Mapping[K, Shape], second: Mapping[K, Shape]) -> dict[K, Shape]:
-    """Merge two mappings of shapes, by link or by kind of message, combining the shapes where both have the key."""
+    """Merge two mappings whose values are link degradations (``Shape``: delay, loss and so on).
+
+    The keys are links or message types. If a key is in both mappings, its two degradations are combined.
+    """
     both = {key: combine(first[key], shape) for key, shape in second.items() if key in first}
     return {**first, **second, **both}
 
@@ -52,7 +56,7 @@ class Links:
     shapes: dict[int, Mapping[Link, Shape]] = field(default_factory=dict)
 
     async def cut(self, fault: int, links: Collection[Link]) -> None:
-        """Cut these links for this fault, in place of its earlier cuts."""
+        """Cut ``links`` on behalf of the fault with the number ``fault``, replacing that fault's earlier cuts."""
         former = self.cuts.get(fault, ())
         self.cuts[fault] = frozenset(links)
         await self._tell("cut" if links else "heal", links or former)
@@ -66,7 +70,7 @@ class Links:
         await self._tell("slow" if shapes else "heal", shapes or former)
 
     async def release(self, fault: int) -> None:
-        """Remove this fault's cuts and shapes."""
+        """Remove the link cuts and degradations, such as delays, that belong to the fault with this number."""
         if former := [*self.cuts.pop(fault, ()), *self.shapes.pop(fault, ())]:
             await self._tell("heal", former)
 
@@ -75,7 +79,7 @@ class Links:
         await self._tell("", ())
 
     async def heal(self) -> None:
-        """Remove the cuts and shapes of all faults."""
+        """Remove the link cuts and degradations, such as delays, of all faults."""
         former = [*self.silent, *self.shaped()]
         self.cuts.clear()
         self.shapes.clear()
@@ -87,7 +91,7 @@ class Links:
         return frozenset().union(*self.cuts.values())
 
     def shaped(self) -> dict[Link, Shape]:
-        """Return the shape of each link, with all faults combined."""
+        """Return the degradation (``Shape``: delay, loss and so on) of each link, with all active faults combined."""
         return reduce(overlaid, self.shapes.values(), dict[Link, Shape]())
 
     async def _tell(self, verb: str, changed: Collection[Link]) -> None:

@@ -35,15 +35,16 @@ if TYPE_CHECKING:
 
 
 GROUP_LEADER = "group-leader"
-"""The role that selects the leader of any Raft group but the first."""
+"""The target role of a fault that selects the leader of a Raft group other than group 1, in a sharded cluster."""
 
 
 def resolve(roles: Sequence[str], survey: Survey, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
-    """Choose a distinct node for each of a fault's target roles, in order, from the nodes that are not in ``taken``.
+    """Choose the nodes for a fault that is about to be injected: a different node for each of its target ``roles``.
 
-    The role "all" selects every free node. Fewer nodes are returned if the free ones run out. If no free node has a
-    role, because no leader is known or another fault has reserved it, any free node is chosen. A plan thus injects the
-    same number of faults in every run. The function is pure, and is called when a fault is injected.
+    Nodes in ``taken`` are in use by other faults, and are never chosen. The role "all" selects every free node. If the
+    free nodes run out, fewer nodes are returned. If no free node has the wanted role, for example because there is no
+    leader, any free node is chosen instead. A plan thus injects the same number of faults in every run. The function is
+    pure.
     """
     free = [name for name in survey.names if name not in taken]
     if "all" in roles:
@@ -74,14 +75,18 @@ SEEN_S = 3.0
 The observer polls up to four times a second, and a paused node delays a poll by one second.
 """
 ANSWER_S = 15.0
-"""How long a starting node may take to answer at its fault port. It needs a second of processor time, which takes much
-longer on a busy machine.
+"""The timeout for a starting node to answer on its fault injection port.
+
+A node needs a second of CPU time to start, which takes much longer on a busy machine.
 """
 POLL_S = 0.05
 
 
 class Clocks(Protocol):
-    """Controls the nodes' clocks, with settings in the fault port's format. Each call replaces the earlier settings."""
+    """The interface for injecting faults into the nodes' clocks. Each call replaces a node's earlier clock settings.
+
+    The settings have the format of a request to dkv's fault injection port.
+    """
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None: ...
 
@@ -93,26 +98,32 @@ class Clocks(Protocol):
 
 
 class FaultHooks(Clocks, Protocol):
-    """Controls the nodes' fault hooks. A call raises HarnessError if the node's fault port does not answer.
+    """The interface to the fault injection that is built into dkv's nodes (their *fault hooks*).
 
-    The result of ``state`` also has ``hits``: how often each crash point was reached.
+    A call raises HarnessError if the node's fault injection port does not answer. Besides the clock settings, ``state``
+    returns ``hits``, the number of times that the node has reached each crash point.
     """
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None: ...
 
     def watch_tears(self, name: str) -> Callable[[], bool]:
-        """Return a function that reports whether, since this call, the node has stalled in the flush of a partial
-        write.
+        """Start watching the node for a torn write, that is, a write that is only partly on disk.
+
+        Return a function that reports whether, since this call, the node has hung in the flush of such a write.
         """
         ...
 
 
 class Disks(Protocol):
-    """The testbed's FUSE file systems for the nodes' data. They outlive a node's process, and need no fault hook."""
+    """The interface to the testbed's FUSE file systems, which hold the nodes' data and inject disk faults.
+
+    They keep running when a node restarts, and need no fault injection support in the node.
+    """
 
     writeback_s: float
-    """Unflushed changes that are at least this old survive a power loss. Infinite if only a flush makes data
-    durable.
+    """The age in seconds at which an unflushed change survives a simulated power loss.
+
+    It is infinite if only flushed changes survive.
     """
 
     async def disk_effects(self, name: str) -> int:
@@ -120,7 +131,10 @@ class Disks(Protocol):
         ...
 
     async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
-        """Kill these nodes at once, and undo what they have not flushed. With ``tearing``, a random part survives."""
+        """Simulate a power loss: kill these nodes at the same moment, and undo their unflushed changes.
+
+        If the random generator ``tearing`` is given, a random part of these changes survives.
+        """
         ...
 
     async def flush_disks(self) -> None:
@@ -149,7 +163,9 @@ class DataFiles(Protocol):
     """Damages the files in the nodes' data directories, and replaces nodes that cannot recover."""
 
     checks_files: bool
-    """Whether a node reads all its files when it starts, so that one that serves again is intact."""
+    """Whether a node verifies all its files when it starts. If so, a damaged node that serves again has been
+    repaired.
+    """
 
     async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
         """Damage a file of a stopped node, and return a description. Raises Refused unless a file has changed."""
@@ -164,11 +180,14 @@ class Kernel(Protocol):
     """The operations that the kernel's network offers in addition to those of ``interfaces.Network``."""
 
     async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
-        """Return for each link how many packets its cuts have dropped so far."""
+        """Return, for each link, the number of packets that were dropped so far because the link was cut."""
         ...
 
     async def reset(self, name: str, *, of_clients: bool) -> int:
-        """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were."""
+        """Reset TCP connections of the node ``name``, and return how many were reset.
+
+        If ``of_clients`` is true, these are its connections with clients, and otherwise those with the other nodes.
+        """
         ...
 
 
@@ -218,7 +237,7 @@ class World:
     lives: Counter[str] = field(default_factory=Counter)
     leaving: set[str] = field(default_factory=set)
     members_changed_s: float = -inf
-    """The time at which the last fault that changed the voters, or tried to, ended."""
+    """The time at which the most recent membership fault ended, whether or not it succeeded in changing the voters."""
     shards: Sharding | None = None
     busy_keys: Callable[[], Sequence[str]] = tuple
     """Returns the keys of the store that clients used most recently."""
@@ -227,10 +246,11 @@ class World:
     disks: Disks | None = None
     """The testbed's FUSE disks, or None. If they exist, disk and power faults use them instead of dkv's fault hooks."""
     clocks: Clocks | None = None
-    """Controls the clocks of nodes that have no fault hooks."""
+    """The interface for clock faults in systems that have no built-in fault injection. It is None otherwise."""
     packet_effects: Callable[[Link], int] | None = None
-    """Returns how many packets of a link were delayed, lost or duplicated so far. It is set only if links are shaped
-    outside the nodes.
+    """A function that returns how many packets of a link were delayed, lost or duplicated so far.
+
+    It is set only if the testbed's network injects these faults. It is None if the nodes inject them themselves.
     """
     kernel: Kernel | None = None
     settings: defaultdict[str, NodeSettings] = field(default_factory=lambda: defaultdict(NodeSettings))
@@ -313,7 +333,7 @@ class World:
 
     @property
     def ports(self) -> FaultHooks:
-        """The nodes' fault hooks, for a fault that needs them."""
+        """The interface to the fault injection that is built into the nodes. The system must have one."""
         assert self.hooks is not None, "a fault was planned for a system without fault ports"
         return self.hooks
 
@@ -366,9 +386,9 @@ class World:
         await (set_disk(name, state) if self.disks else self.require(name, lambda n: set_disk(n, state)))
 
     async def require(self, name: str, request: Callable[[str], Awaitable[None]]) -> None:
-        """Retry ``request(name)`` until the node accepts it, as ``tell`` does. This waits for a node that is starting.
+        """Call ``request(name)`` with retries until it succeeds, which gives a starting node time to answer.
 
-        Unlike ``tell``, it raises Refused if the node's process is dead.
+        It differs from ``tell`` only if the node's process is dead: it then raises Refused instead of returning False.
         """
         if not await self.tell(name, request):
             raise Refused(f"{name} is not running, so the fault cannot be injected")
@@ -401,10 +421,10 @@ class World:
                     await asyncio.sleep(POLL_S)
 
     async def heal_all(self) -> None:
-        """Remove all faults of links, disks, nodes and processes at the end of a run, whatever state they were left in.
+        """Remove all faults of links, disks, clocks and processes at the end of a run, even half-injected ones.
 
-        A cancelled fault may have signalled a node to pause or exit while the node still looks healthy. So every node
-        is resumed and started, which has no effect on a node that is already running.
+        A fault that was cancelled may already have sent a pause or kill signal to a node that still looks healthy. So
+        every node is resumed and started, which has no effect on a node that is already running.
         """
         await self.links.heal()
         self.settings.clear()

@@ -15,7 +15,11 @@ from typing import Any, Protocol
 
 LINEARIZABLE = "linearizable"
 NONE = "none"
-"""The read consistency levels: LINEARIZABLE returns the latest value, and NONE the queried node's local value."""
+"""The two read consistency levels.
+
+A LINEARIZABLE read returns the latest value. A read at the level NONE returns the queried node's local value, which may
+be stale.
+"""
 
 Pairs = Sequence[tuple[str, str]]
 
@@ -66,7 +70,7 @@ class FullDialect(Dialect, Protocol):
         ...
 
     def pattern(self, value: str) -> bytes:
-        """Return the bytes that identify, in a watch's stream, the event of a set to ``value``."""
+        """Return the byte string to search for in a watch's response, to detect that a key was set to ``value``."""
         ...
 
 

@@ -15,7 +15,10 @@ from typing import cast
 import httptools
 
 CONNECT_S = 20.0
-"""The timeout for all connections and their first replies. It is long because ZooKeeper commits each new session."""
+"""The timeout for opening all connections and getting a first reply on each.
+
+It is long because ZooKeeper has to commit each new session.
+"""
 DIALLING_MAX = 64
 """The maximum number of connections that are being opened at the same time.
 

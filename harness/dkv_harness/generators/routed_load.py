@@ -25,14 +25,18 @@ from dkv_harness.generators.link import CONNECT_S, DIALLING_MAX, LAST_ANSWERS_S,
 GREETING = DkvDialect().get("k0000000", NONE).encoded("dkv")
 
 Work = Sequence[tuple[int, bytes]]
-"""Encoded requests, each with the slot that decides which node gets it."""
+"""The requests that a load generator sends, as (slot, encoded request) pairs.
+
+The slot is the hash class of the request's key, and determines which node gets the request.
+"""
 
 
 @dataclass(slots=True)
 class Counts:
     """The results of the requests that ended within some period.
 
-    ``longest_s`` is the longest latency in each slot, ``answered_by`` counts by address, and ``failures`` by code.
+    ``longest_s`` is the highest latency for each slot (hash class of keys). ``answered_by`` counts the replies by node
+    address. ``failures`` counts the failed requests by error code.
     """
 
     latencies_s: list[float] = field(default_factory=list)
@@ -42,9 +46,10 @@ class Counts:
 
 
 class RoutedLoad:
-    """Sends ``work`` in a closed loop. ``leaders`` has the address of each slot's leader.
+    """A closed-loop load generator that sends each request in ``work`` to the leader responsible for its key.
 
-    The caller may replace ``leaders`` and ``counts`` at any time.
+    Keys are hashed to slots, and ``leaders`` has the leader's address for each slot. The caller may replace ``leaders``
+    and ``counts`` at any time.
     """
 
     def __init__(self, work: Work, leaders: list[str], tls: ssl.SSLContext | None = None) -> None:
@@ -60,10 +65,11 @@ class RoutedLoad:
         self._ended = asyncio.Event()
 
     async def start(self, clients: int) -> None:
-        """Connect each of ``clients`` clients to each leader, then start the load. Raises TimeoutError.
+        """Open a connection from each of the ``clients`` clients to each leader, then start the load. Raises
+        TimeoutError.
 
-        Connecting is not measured. Every connection gets one reply before the load begins, because a node with a small
-        CPU quota would otherwise spend it on accepting connections.
+        Connecting is not measured. The load begins only after every connection has received one reply. Otherwise a node
+        with a small CPU quota would still be spending that quota on accepting connections during the measurement.
         """
         async with asyncio.timeout(CONNECT_S):
             for node in set(self.leaders):
@@ -151,7 +157,8 @@ class RoutedLoad:
 class Connection:
     """A client connection that has at most one request in flight.
 
-    If ``awaited`` is already set while it is connecting, ``request`` is sent as soon as the connection is established.
+    ``awaited`` is set while a reply is expected. A caller may set it and ``request`` before the connection is
+    established. The request is then sent as soon as it is.
     """
 
     link: Link

@@ -49,9 +49,9 @@ PREFIXES = frozenset({"open", "tag", "discard", "meta"})
 SHORT = 3
 CLOSERS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 ROW_LEVELS = 3
-"""The extra levels of nesting that a history file adds around each value, on top of the value's own depth.
+"""The number of nesting levels that the structure of a history file adds around an operation's value.
 
-They are the vector of all rows, a record's tag, and the row.
+The three levels are the vector of all rows, the tag of a Clojure record, and the row's own map.
 """
 
 

@@ -42,13 +42,13 @@ EDN_START = re.compile(r"[\s,]*+(?>;[^\n]*+\n[\s,]*+)*+(\^|#_|#[:A-Za-z\[{]|\[|\
 class History:
     """A history that was read from a file.
 
-    ``format`` names the format for the user, and says whether the rows were sorted or simplified. ``header`` is None
-    for a format that has no header.
+    ``format`` describes the file's format for the user, including whether the rows had to be sorted or simplified.
+    ``header`` is None for a format that has no header. ``beginnings`` says whether the file records when operations
+    began. ``sessions`` says whether it records which operations belong to the same client.
 
-    If equal timestamps leave the order of some events ambiguous, ``loose`` is a second version of the events that
-    assumes only the order that the timestamps prove. ``processes`` maps the process numbers in ``loose`` to the real
-    ones (see ``times.Ordered``). ``beginnings`` says whether the file records when operations began, and ``sessions``
-    whether it records which operations belong to the same client.
+    Events with equal timestamps may have happened in more than one order. In that case ``loose`` is a second version of
+    the events, which assumes no order beyond what the timestamps prove. It uses different process numbers, and
+    ``processes`` maps these to the real ones (see ``times.Ordered``).
     """
 
     format: str

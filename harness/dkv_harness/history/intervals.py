@@ -1,8 +1,8 @@
 """Converts a history with one row per operation into Jepsen's form, with an invocation and a completion for each.
 
-A row may give the times at which its operation began and ended. If it gives only the end, the operation began at some
-moment after the previous operation of its process ended. The earliest such moment is taken, because a longer interval
-can never create a false violation.
+A row may give the times at which its operation began and ended. If it gives only the end, the operation is assumed to
+have begun right after the previous operation of the same client ended. That is the earliest possible start. It is a
+safe assumption, because a longer interval can never create a false violation.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ NAMES = {synonym: name for name, synonyms in SYNONYMS.items() for synonym in syn
 UNITS = ("", "_s", "_ms", "_us", "_ns")
 OUTCOMES = {"ok": "ok", "success": "ok", "fail": "fail", "info": "info", "unknown": "info", "timeout": "info"}
 VALUE_IS_RESULT = ("read", "get", "dequeue", "watch", "acquire", "delete")
-"""The operations for which ``value``, in a row without ``result``, is the result and not an argument."""
+"""The operations for which a row's ``value`` field holds the result instead of an argument.
+
+This applies only if the row has no separate ``result`` field.
+"""
 ENDLESS = 2**63 - 1
 """Go's largest time, which users of the checker Porcupine give as the end of operations that never returned."""
 
@@ -38,9 +41,10 @@ ENDLESS = 2**63 - 1
 class Unfolded:
     """A history's rows after each operation has been split into an invocation and a completion.
 
-    ``closed`` says whether operations are closed intervals of time. If so, only the times determine the order, and two
-    operations overlap if one ends at the moment when the other begins. ``beginnings`` says whether the file records
-    when operations began. ``sessions`` says whether it records which operations belong to the same client.
+    If ``closed`` is true, each operation is a closed interval of time. Only the timestamps then determine the order,
+    not the order of the rows, and two operations overlap even if one ends exactly when the other begins. ``beginnings``
+    says whether the file records when operations began. ``sessions`` says whether it records which operations belong to
+    the same client.
     """
 
     rows: Sequence[Map]
@@ -107,9 +111,9 @@ def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
 
 
 def _has_keys(row: Map) -> bool:
-    """Whether a read's value may contain its key, as in Jepsen's [key value] or [[r key value] …].
+    """Whether ``row`` is a read whose value may also contain the key, as in Jepsen's [key value] or [[r key value] …].
 
-    In that case the invocation needs the value too.
+    If so, the value must be copied to the read's invocation event, which would otherwise lack the key.
     """
     return row.get("f") in ("read", "get") and "key" not in row and isinstance(row.get("value"), tuple)
 

@@ -91,7 +91,11 @@ def _first(text: str) -> str:
 
 
 def _words(rest: str) -> Sequence[Any]:
-    """Parse the end of a line: ``:f value``, and perhaps an error. After a tab, the error may be any text."""
+    """Parse the end of a line in a Jepsen log into the operation's name, its value, and an optional error.
+
+    The text has the form ``:f value [error]``. If a tab precedes the error, the error may be arbitrary text instead of
+    EDN.
+    """
     parts = rest.split("\t", 2)
     if len(parts) < 3:
         return tuple(read_all(rest))
@@ -102,14 +106,15 @@ def _words(rest: str) -> Sequence[Any]:
 
 
 def _row(process: str, kind: str, words: Sequence[Any], *, fail_is_mismatch: bool) -> Map:
-    """Make the row of one line. An operation that timed out has ``:timed-out`` in place of its value.
+    """Build the row (a map with Jepsen's fields) for one line of a Jepsen log.
 
-    A failed cas has two meanings. In the old log format (``jepsen.util - ``), which Jepsen's etcd test wrote, it means
-    that the key did not have the expected value. ``fail_is_mismatch`` is true for that format. Everywhere else
-    ``:fail`` only says that the cas did not happen. That includes the newer logs and history.txt, because they must
-    give the same verdict as the ``history.edn`` of the same run.
+    An operation that timed out has ``:timed-out`` in place of its value. A cas or write that is logged as failed
+    because of a timeout gets an unknown outcome.
 
-    A cas or write that "failed" by timing out has an unknown outcome.
+    The meaning of any other failed cas depends on the format. In the old log format (``jepsen.util - ``) of Jepsen's
+    etcd test, it means that the key did not have the expected value. Pass ``fail_is_mismatch`` for that format. In
+    newer logs and in history.txt, it means only that the cas did not happen. These formats must give the same verdict
+    as the ``history.edn`` of the same run.
     """
     f, value, error = str(words[0]), *(*words[1:3], None, None)[:2]
     if isinstance(value, str) and value in TIMED_OUT:
@@ -193,10 +198,10 @@ MICRO_OPERATIONS = frozenset({"r", "w", "read", "write", "append"})
 
 
 def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, closed: bool = False) -> Ordered:
-    """Convert the clients' rows into events, in the order in which they happened. Raises HistoryError.
+    """Convert the rows of a history's client operations into events, in the order in which they happened.
 
-    ``written`` formats a key in the file's own notation. With ``closed``, only the times order the events of different
-    clients, and the order of the rows means nothing.
+    ``written`` is a function that formats a key in the file's own notation. If ``closed`` is true, events of different
+    clients are ordered only by their timestamps, and the order of the rows is ignored. Raises HistoryError.
     """
     for row in rows:
         if "type" not in row:
@@ -263,16 +268,21 @@ def _with_process(row: Row) -> Row:
 
 
 def _is_client(process: Any, callers: Collection[Any]) -> bool:
-    """Whether a process is a client: a number, or a name that invokes operations and is not the nemesis."""
+    """Whether a history's ``process`` value denotes a client.
+
+    A number always does. A name does if it is in ``callers``, the processes that invoke operations, and is not the
+    nemesis (Jepsen's fault injector).
+    """
     if isinstance(process, bool) or process is None:
         return False
     return isinstance(process, int) or (process != NEMESIS and process in callers)
 
 
 def without_versions(these: Sequence[Event]) -> Sequence[Event]:
-    """If every value in the events is a [version value] pair, as in Jepsen's etcd test, keep only the value.
+    """Strip the versions from a history whose values are all [version value] pairs, as in Jepsen's etcd test.
 
-    That form is recognised by the invocations, whose version is nil. Any other history is returned unchanged.
+    Such a history is recognised by its invocations, in which the version is nil. Any other history is returned
+    unchanged.
     """
     asked = [event.value for event in these if event.type is EventType.INVOKE]
     reads = any(event.f in READS for event in these)
@@ -291,14 +301,15 @@ class Form(Enum):
     KEYED = 1
     """[key value], as ``jepsen.independent`` writes it."""
     MICRO = 2
-    """[[f key value]]: transactions of one micro-operation each, which are read as plain operations."""
+    """The value is a transaction with a single step, [[f key value]]. It is read as a plain operation on that key."""
     TRANSACTIONS = 3
 
 
 def _complete_reads(rows: Sequence[Row]) -> None:
-    """Expand each read ``[:r key]`` in the transactions of ``rows`` to ``[:r key nil]``, in place.
+    """Rewrite the short form of a read in a transaction, ``[:r key]``, to the full form ``[:r key nil]``, in place.
 
-    This is done only if all rows are transactions, and no successful transaction has such a read without a value.
+    Nothing is changed unless all invocations are transactions. Nothing is changed either if a successful transaction
+    uses the short form, because the result of its read would be unknown.
     """
     short = [row for row in rows if isinstance(value := row.get("value"), tuple) and any(map(_is_short_read, value))]
     if not short or any(row["type"] == EventType.OK for row in short):
@@ -327,9 +338,10 @@ def _is_transaction(value: Any) -> bool:
 
 
 def _independent(rows: Sequence[Row]) -> bool:
-    """Whether every value is a [key value] of ``jepsen.independent``.
+    """Whether every row's value is a [key value] pair, as Jepsen's ``jepsen.independent`` writes them.
 
-    The value of a cas without a key is a pair too, so a cas counts only if its second part is a pair itself.
+    A plain cas also has a pair as its value, [expected new]. So a cas counts only if it has the form [key [expected
+    new]].
     """
     seen = False
     for row in rows:

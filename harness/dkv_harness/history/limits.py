@@ -23,10 +23,10 @@ them in one reply.
 """
 
 LEVELS_MAX = 100
-"""How deeply lists and maps may be nested.
+"""The maximum nesting depth of lists and maps in a history's values.
 
-The readers and the checker traverse a value recursively. Python allows 1,000 nested calls, and they need up to four per
-level.
+The file readers and the checker traverse values recursively, with up to four nested calls per level. Python allows
+1,000 nested calls.
 """
 TOO_DEEP = f"a value is nested more than {LEVELS_MAX} levels deep, which is the limit. Record a hash or a text of it"
 
@@ -40,14 +40,17 @@ WHOLE_TOKENS = re.compile(
 )
 """Matches a sequence of complete EDN or JSON tokens. It stops before a token that extends past the searched range.
 
-Wherever the history readers use a possessive quantifier, its group is atomic, because before Python 3.11.5
-``(?:...)*+`` may keep the text of a repetition that failed halfway. A plain ``*`` would take memory for each
-repetition.
+The repetition is possessive (``*+``), because a plain ``*`` would use memory for each repetition. The repeated group is
+also atomic, here and in all other history readers. That works around a bug before Python 3.11.5, where ``(?:...)*+``
+may keep the text of a repetition that failed halfway.
 """
 
 
 def refuse_long_tokens(text: str) -> None:
-    """Raise HistoryError if a token of EDN or JSON is too long. Lines may be longer: a history may be a single line."""
+    """Raise HistoryError if an EDN or JSON token exceeds TOKEN_CHARACTERS_MAX.
+
+    The length of lines is not checked, because a whole history may be on a single line.
+    """
     place = 0
     while len(text) - place > TOKEN_CHARACTERS_MAX:
         found = WHOLE_TOKENS.match(text, place, place + TOKEN_CHARACTERS_MAX + 1)

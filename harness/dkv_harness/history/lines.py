@@ -1,8 +1,8 @@
-"""Presents a text of JSON lines as a sequence of events, which are decoded a block at a time when they are needed.
+"""Presents a text of JSON lines as a sequence of events, which are decoded on demand, one block at a time.
 
-A million operations are 180 MB of text, and three times as much as decoded events. The checker looks at each event
-once, so it is quicker to decode them again than to keep them. Invariant: a malformed line is reported before the first
-event is handed out.
+A million operations take 180 MB as text, and three times as much memory once decoded. The checker looks at each event
+only once, so decoding on demand is faster than keeping all decoded events. Invariant: a malformed line anywhere in the
+text is reported before the first event is returned.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ BLOCK_CHARACTERS = 64 * 1024
 
 
 def end_of_line(text: str, place: int) -> int:
-    """Return the position at which the line after ``place`` begins."""
+    """Return the position just after the next newline from ``place`` on, or the end of the text if there is none."""
     return text.find("\n", place) + 1 or len(text)
 
 

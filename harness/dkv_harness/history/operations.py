@@ -87,7 +87,11 @@ class Operation:
 
     @property
     def answered(self) -> bool:
-        """Whether the completion says something about the data: the operation succeeded, or its comparison failed."""
+        """Whether the operation's outcome reveals something about the stored data.
+
+        It does if the operation succeeded, or if it is a cas or transaction that failed because its comparison was
+        false.
+        """
         return self.known or (self.type is EventType.FAIL and self.error == MISMATCH and self.f in ("cas", "txn"))
 
     def as_dict(self) -> dict[str, Any]:

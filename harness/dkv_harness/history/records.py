@@ -100,7 +100,10 @@ LOG_POLL_S = 0.02
 
 
 class LogSizes(msgspec.Struct, frozen=True, kw_only=True):
-    """A line of logs.jsonl: the sizes of the logs that have grown since the previous poll, ``waited_s`` earlier."""
+    """A line of logs.jsonl: the current sizes of the nodes' log files that have grown since the previous poll.
+
+    ``waited_s`` is the time since that previous poll.
+    """
 
     time_s: float
     wall_s: float
@@ -126,9 +129,11 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one check of a run.
 
     ``sentence`` is the message that tells the user what went wrong, and is empty if nothing did. ``key`` and ``time_s``
-    say where to look. ``operations`` are the few operations that prove the violation, in the form of
-    ``Operation.as_dict``. If the violation was seen by a client that is not recorded in the history,
-    ``last_operations`` has that client's preceding operations as lines of text.
+    are the affected key and the time of the problem. ``operations`` are the few operations that prove the violation, in
+    the form of ``Operation.as_dict``.
+
+    Some clients are not recorded in the history. If such a client found the violation, ``last_operations`` has its most
+    recent operations as lines of text.
     """
 
     name: str

@@ -1,7 +1,7 @@
-"""Converts every operation of the checker's store model into one form, a ``Request``.
+"""Converts every type of operation into one common form, a ``Request``, for the checker's ``store`` model.
 
-A request is a conditional transaction: a list of comparisons, the commands to run if all hold, and those to run
-otherwise. A plain read or write becomes a request without comparisons.
+A request is a conditional transaction. It has a list of comparisons, the commands to run if all of them hold, and the
+commands to run otherwise. A plain read or write becomes a request without comparisons.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ COMMANDS = {"r": "r", "read": "r", "get": "r", "w": "w", "write": "w", "put": "w
 COMMANDS |= {"scan": "scan", "delete-prefix": "delete-prefix"}
 RELATIONS = ("=", "!=", "<", ">")
 LOST = {"lost": True}
-"""The placeholder that a history records as the result of a read that found a value, but did not return that value."""
+"""The result that a history records for a read if the key is known to have existed, but its value is unknown."""
 UNTOLD = object()
 """The placeholder for the result of a command that got no answer."""
 Show = Callable[[Any], str]

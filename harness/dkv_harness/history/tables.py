@@ -80,11 +80,12 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
 
 
 def _has_decimal_commas(moments: list[str]) -> bool:
-    """Whether the commas in a CSV file's times are decimal separators, rather than thousands separators.
+    """Whether the commas in a CSV file's timestamps are decimal separators, rather than thousands separators.
 
-    The time 1,000 may be earlier or later than 999, and a wrong guess would change the order of the events. So the
-    result is True only in two cases: some time cannot be read with a thousands separator, or all times have a comma,
-    which gives the same order either way. Other files with commas in their times are rejected later.
+    A wrong guess would change the order of events: "1,000" is either less or greater than "999". So the result is True
+    only when it is safe. It is safe if some timestamp is invalid with a thousands separator, such as "1,5". It is also
+    safe if every timestamp has a comma, because both readings then give the same order. Any other file with commas in
+    its timestamps is rejected later.
     """
     commas = [moment for moment in moments if DECIMAL_COMMA.fullmatch(moment)]
     if not commas or any("." in moment for moment in moments):

@@ -44,7 +44,10 @@ def clean(content: bytes) -> bytes:
 
 
 def _without_bom(content: bytes) -> str:
-    """Guess the encoding of a file without a byte order mark. It begins with ASCII, so zero bytes reveal UTF-16."""
+    """Guess the encoding of a file that has no byte order mark.
+
+    A history begins with ASCII characters, so zero bytes among the first four indicate UTF-16. Otherwise it is UTF-8.
+    """
     if content[1:2] == content[3:4] == b"\0" and content[:1] != b"\0":
         return "utf-16-le"
     if content[:1] == content[2:3] == b"\0" and content[1:2] != b"\0":

@@ -1,8 +1,9 @@
-"""Reads the times of a history's rows, and puts the events into the order of these times.
+"""Parses the timestamps of a history's rows, and sorts the events by them.
 
-A history may have been merged from clients' logs, sorted by another column, or written as operations ended. Then the
-order of the rows is not the order of the events, and trusting it would judge a different history. Rows that are already
-in the order of their times stay as they are, because their recorder knew the order even where times are equal.
+The rows of a file need not be in the order of events. The file may have been merged from several clients' logs, sorted
+by another column, or written as operations ended. Trusting the order of its rows would then check the wrong history. If
+the rows are already sorted by time, their order is kept, because the program that recorded them knew the true order of
+events with equal timestamps.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ UNITS = (1.0, 1e-3, 1e-6, 1e-9)
 UNIX_TIMES_S = (1e9, 4.1e9)
 """The range of times that are taken for Unix times: from 2001 to 2099."""
 NANOSECONDS_MIN = 1_000_000
-"""Integer times are interpreted as nanoseconds, as in Jepsen, if the largest time is at least this value.
+"""The threshold from which integer timestamps without a unit are interpreted as nanoseconds, as in Jepsen.
 
-A history hardly ever ends within a millisecond. So smaller times have an unknown unit, and are used only to order the
-events.
+It applies to the largest timestamp of the history. Below it, nanoseconds would mean that the whole history lasted under
+a millisecond, which is implausible. The unit is then unknown, and the timestamps are used only to order the events.
 """
 NUMBER = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?\s*\Z")
 INSTANT = re.compile(r"\s*(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d)?)(?:[.,](\d{1,9}))?\s*(Z|[+-]\d\d(?::?\d\d)?)?\s*\Z")
@@ -41,11 +42,13 @@ Moment = int | float
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """Events in the order in which they happened. ``sorted`` says whether the file had them in a different order.
+    """A history's events in the order in which they happened.
 
-    If equal timestamps allow more than one order, ``loose`` is a second version of the events that assumes only the
-    order that the timestamps prove. In ``loose``, each operation has its own process number, and ``processes`` maps
-    that number to the real process.
+    ``sorted`` is True if the file had them in a different order.
+
+    Events with equal timestamps may have happened in more than one order. In that case ``loose`` is a second version of
+    the events, which assumes no order beyond what the timestamps prove. There each operation has its own process
+    number, and ``processes`` maps that number to the real process.
     """
 
     events: Sequence[Event]
@@ -58,7 +61,10 @@ class Ordered:
 
 
 def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
-    """Return the rows' times twice: in the file's own unit (None if missing), and in seconds. Raises HistoryError."""
+    """Return two lists of the rows' timestamps. Raises HistoryError.
+
+    The first is in the file's own unit, with None for a row that has no timestamp. The second is in seconds.
+    """
     name = next((name for name in SCALES if any(row.get(name) is not None for row in rows)), None)
     if name is None:
         return [None] * len(rows), [0.0] * len(rows)
@@ -128,9 +134,9 @@ def _seconds(moments: Sequence[Moment | None], scale: float | None) -> list[floa
 
 
 def _is_unix_time(start: Moment, most: Moment, unit: float) -> bool:
-    """Whether the times from ``start`` to ``most`` are Unix times in this unit.
+    """Whether timestamps from ``start`` to ``most`` are plausible as Unix times, if one unit is ``unit`` seconds.
 
-    They must span only a few days. Otherwise they are more likely nanoseconds since the start of a long run.
+    They must also span only a few days. A wider span more likely means nanoseconds since the start of a long run.
     """
     return UNIX_TIMES_S[0] <= start * unit <= UNIX_TIMES_S[1] and (most - start) * 10_000 <= start
 
@@ -164,11 +170,11 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
 
 
 def _order_simultaneous(tick: list[Event]) -> tuple[list[Event], bool]:
-    """Order events that have equal times so that different clients' operations overlap where possible.
+    """Order events that have the same timestamp, so that as many operations of different clients as possible overlap.
 
-    Return the events, and whether their order is ambiguous. Invocations come first and completions last. In between
-    come the events of clients that both end one operation and begin the next. With two such clients, no order lets all
-    their operations overlap, so the order is ambiguous.
+    Return the ordered events, and whether the order is ambiguous. Invocations come first and completions last. A client
+    that ends one operation and begins the next at this timestamp must keep that order, so its events go in the middle.
+    If two or more clients do that, no single order lets all their operations overlap, and the order is ambiguous.
     """
     if len(tick) == 1:
         return tick, False

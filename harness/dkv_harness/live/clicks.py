@@ -27,7 +27,10 @@ MEMBER_CHANGES = frozenset({"add", "join", "leave", "remove"})
 STEPWISE = MEMBER_CHANGES | {"restart"}
 """The commands that take several steps, and that leave a node in an intermediate state if they are interrupted."""
 LINE_BYTES_MAX = 2**24
-"""The maximum length of a line in a command's output. It is large because the last line describes the whole cluster."""
+"""The maximum length of a line of output from a command that the web page runs.
+
+It is large because the command's last line is a JSON description of the whole cluster.
+"""
 
 
 def check(command: Command, names: Collection[str]) -> None:
@@ -68,12 +71,16 @@ class Clicks:
 
     @property
     def shown(self) -> tuple[Click, ...]:
-        """The command that finished last, and then those that are running."""
+        """The commands to display on the web page: the one that finished last, followed by those that are still
+        running.
+        """
         return (*self._finished, *self._running.values())
 
     def conflicts(self, names: Iterable[str]) -> dict[str, str]:
-        """Return the commands for these nodes that conflict with a running command, as a map from command text to
-        reason.
+        """Return the commands that cannot be started now because they conflict with a running command.
+
+        The result maps a command's text, such as ``leave n2``, to the reason. Commands for the nodes in ``names`` are
+        considered.
         """
         commands = [
             Command("add"),
@@ -84,7 +91,7 @@ class Clicks:
 
     @property
     def stepwise(self) -> dict[asyncio.Task[Any], Command]:
-        """The running commands that should not be interrupted, by their tasks."""
+        """The running restarts and membership changes, keyed by their asyncio tasks. They should not be interrupted."""
         return {task: click.command for task, click in self._running.items() if click.command.verb in STEPWISE}
 
     async def run(self, command: Command) -> Result:

@@ -24,10 +24,10 @@ NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 
 
 class Condition(StrEnum):
-    """A node's condition, which decides its colour.
+    """The health category of a node, which determines its colour in the live views.
 
-    A node is IMPAIRED if it was paused or stopped on purpose, has a trouble but still serves, or is only waiting for a
-    leader or to become a voter.
+    IMPAIRED covers three cases. The node was paused or stopped on purpose. Or it has a problem, such as lag, but still
+    serves. Or it is only waiting for a leader or to become a voter.
     """
 
     WELL = "well"
@@ -65,7 +65,10 @@ class Wire(msgspec.Struct, frozen=True):
 
 
 class Command(msgspec.Struct, frozen=True):
-    """A clicked command: a subcommand, the names of its nodes, and for ``transfer`` perhaps a group."""
+    """A command that the user has clicked on the web page.
+
+    It consists of the subcommand's name and the nodes to act on. A ``transfer`` may also name a Raft group.
+    """
 
     verb: str
     nodes: tuple[str, ...] = ()
@@ -127,7 +130,9 @@ class Dashboard(msgspec.Struct, frozen=True):
     steps: tuple[Step, ...] = ()
     """The throughput and p99 over time, oldest first."""
     obstacles: dict[str, str] = {}
-    """Maps the text of each command that cannot work at the moment (``Command.text``) to the reason."""
+    """The commands that cannot work at the moment. Each command's text, such as ``leave n2``, is mapped to
+    the reason.
+    """
     clicks: tuple[Click, ...] = ()
     """The commands clicked on the web page: the last finished one, and those still running. It is empty for ``top``."""
 
@@ -174,9 +179,9 @@ def _card(poll: Poll, member: Member) -> Card:
 
 
 def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
-    """Return a node's ``Condition``, which decides its colour, and the name of the problem that causes it.
+    """Return a node's health category (``Condition``), and the name of the problem that causes it, such as lag.
 
-    The name is "" if the cause is the state of the node's process or its role.
+    The name is "" if the category follows from the state of the node's process or from its role.
     """
     if member.state in (State.PAUSED, State.STOPPED):
         return Condition.IMPAIRED, ""
@@ -192,7 +197,7 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
 
 
 def wires(poll: Poll) -> tuple[Wire, ...]:
-    """Return a ``Wire`` for every ordered pair of nodes."""
+    """Return the display state (``Wire``) of the link from each node to each other node."""
     names = poll.survey.names
     found = []
     for source in names:

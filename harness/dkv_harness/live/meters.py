@@ -1,7 +1,7 @@
-"""Computes the rates and latencies of clients' requests from two readings of each node's ``/metrics``. It does no I/O.
+"""Computes the throughput and latency of clients' requests from two readings of each node's ``/metrics``. No I/O.
 
-Quantiles come from histogram buckets whose bounds double. So a p99 is right within a factor of two, and mostly much
-closer, because it is interpolated within its bucket.
+Percentiles are estimated from a histogram in which each bucket's upper bound is twice the previous one. A p99 is
+therefore off by at most a factor of two. It is usually much closer, because it is interpolated within its bucket.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Pace(msgspec.Struct, frozen=True):
 
 
 class Answers(msgspec.Struct, frozen=True):
-    """The rate of replies to one HTTP method with one status code."""
+    """The number of replies per second for one combination of HTTP method and status code."""
 
     method: str
     code: str
@@ -62,7 +62,7 @@ class Answers(msgspec.Struct, frozen=True):
 
 
 class Route(msgspec.Struct, frozen=True):
-    """One route's traffic at all nodes together."""
+    """The throughput and latency of one HTTP route, summed over all nodes."""
 
     route: str
     pace: Pace
@@ -70,7 +70,10 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Traffic(msgspec.Struct, frozen=True):
-    """The traffic of the whole cluster. ``writes`` counts committed entries, timed from proposal to commit."""
+    """The request statistics of the whole cluster.
+
+    ``writes`` has the throughput of committed log entries, and their latency from proposal to commit.
+    """
 
     writes: Pace = Pace()
     routes: tuple[Route, ...] = ()

@@ -33,16 +33,20 @@ from dkv_harness.survey.survey import Survey, survey_of
 POLL_S = 0.5
 ELECTION_POLL_S = 0.05
 ELECTION_POLLING_MAX_S = 5.0
-"""While there is no leader, polls come every ELECTION_POLL_S, so that the length of the gap is measured well.
+"""How long the monitor keeps polling at a higher frequency while the cluster has no leader.
 
-After ELECTION_POLLING_MAX_S without a leader, the interval returns to POLL_S.
+It polls every ELECTION_POLL_S, to measure the time without a leader precisely. After this limit it returns to the usual
+interval, POLL_S.
 """
 WAIT_S = 0.3
 """How long a poll waits for the slowest node. The first poll waits for all of them."""
 REAP_S = 0.01
-"""The delay between the exit of a node's process and the next poll. It lets the supervisor collect the exit code."""
+"""The delay between the exit of a node's process and the next poll.
+
+It gives the supervisor time to collect the exit code, so that the poll can report it.
+"""
 SHOW_S = 1.0
-"""The interval between two dashboards if nothing happens."""
+"""The interval at which the live views are refreshed while nothing changes in the cluster."""
 
 
 class OtherSystem(Protocol):
@@ -55,7 +59,10 @@ class OtherSystem(Protocol):
 
 
 Adapted = Callable[[RunDir], OtherSystem | None]
-"""A function that returns the cluster of a run directory if it runs a system other than dkv, and otherwise None."""
+"""A function that takes a run directory, and returns an interface to its cluster if that is not a dkv cluster.
+
+For a dkv cluster it returns None.
+"""
 
 
 class Monitor:
@@ -111,9 +118,10 @@ class Monitor:
         self._process_ended.set()
 
     def _keep_pollers(self, nodes: Iterable[dict[str, Any]]) -> None:
-        """Keep exactly one poller for each of ``nodes``.
+        """Create and close pollers so that there is exactly one for each of ``nodes``.
 
-        A restarted node gets a new poller, because its old answers no longer hold.
+        A poller caches one node's replies. A restarted node gets a new poller, because the cached replies of its old
+        process are no longer valid.
         """
         kept = {}
         for node in nodes:
@@ -169,7 +177,7 @@ async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> Asyn
 
 
 def _is_electing(dashboard: Dashboard) -> bool:
-    """Whether the cluster has been without a leader for less than ``ELECTION_POLLING_MAX_S``."""
+    """Whether the cluster currently has no leader, and lost it less than ``ELECTION_POLLING_MAX_S`` ago."""
     return any(gap.open and gap.until_s - gap.since_s < ELECTION_POLLING_MAX_S for gap in dashboard.gaps[-1:])
 
 

@@ -1,6 +1,6 @@
-"""A ``Poller`` caches the last answers of one node's process for ``Monitor``, and asks again when they are too old.
+"""A ``Poller`` caches the latest replies of one node's process for ``Monitor``, and refreshes them when they are old.
 
-It asks in a thread, so a node that hangs holds up no other.
+Its requests run in a thread, so that a node that hangs does not delay the polling of other nodes.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.4, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9}
 """For each HTTP path that is polled, the age in seconds at which its cached reply is fetched again.
 
-These requests cost a node well below 1 ms. ``/metrics`` costs 4 ms, and is fetched once every ``meters.ROUND_S``.
-``/faults`` is fetched at every poll of the normal interval, because an isolated leader is still shown as the leader
-until its cut links are known.
+Each of these requests costs a node well below 1 ms. ``/metrics`` is not listed: it costs 4 ms, and is fetched once
+every ``meters.ROUND_S``. The age for ``/faults`` is so low that every regular poll fetches it. Until the monitor learns
+of cut links, it would show an isolated leader as the cluster's leader.
 """
 STATUS_AGE_MAX_S = 1.5
 """How long a node that has stopped answering is still shown with its last status.
@@ -50,11 +50,11 @@ AskStatus = Callable[[str], NodeStatus | None]
 
 
 class Poller:
-    """Polls one process of a node.
+    """Polls one node's process, and caches its replies.
 
-    ``node`` is the supervisor's description of the node. ``on_end`` is called when the process ends. A node of a system
-    other than dkv is asked only for its status, through ``ask_status``. The attribute ``faults`` has the answer of the
-    node's fault port, and ``view`` the body of its ``/nodes``.
+    ``node`` is the supervisor's record of the node. ``on_end`` is called when the process exits. For a system other
+    than dkv, only the status is polled, by calling ``ask_status``. The attribute ``faults`` holds the latest reply of
+    the node's fault injection port, and ``view`` holds its latest reply to ``/nodes``.
     """
 
     def __init__(

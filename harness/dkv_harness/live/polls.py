@@ -1,6 +1,6 @@
-"""The result of one poll of a cluster (``Poll``), and what follows from successive polls: events and leaderships.
+"""Defines the result of one poll of a cluster (``Poll``), and derives events and leader changes from successive polls.
 
-This module does no I/O. All times are those of the polls, by the harness's clock.
+This module does no I/O. All times are the times of polls, measured by the testbed's clock.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ class Poll:
 
 
 class FeedEntry(msgspec.Struct, frozen=True):
-    """An event for the dashboard's list of events (the *feed*). It is also marked in its node's row of the timeline.
+    """An entry in the dashboard's list of recent events. The event is also marked on the timeline of its node.
 
-    ``kind`` is a process's new state (running, paused, …), or leader, members, shards, links, trouble or watch.
-    ``node`` is empty if the event is not about one node.
+    For a change of a process's state, ``kind`` is the new state, such as "running" or "paused". Otherwise it is
+    "leader", "members", "shards", "links", "trouble" or "watch". ``node`` is empty if the event is not about one node.
     """
 
     at_s: float
@@ -83,7 +83,10 @@ def _of_member(was: Member | None, now: Member, at_s: float) -> list[FeedEntry]:
 
 
 def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
-    """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
+    """Return an event for each node that became a voter or stopped being one between two polls.
+
+    The result is empty unless both polls found a leader, because without a leader the list of voters is unreliable.
+    """
     if before.survey.leader is None or after.survey.leader is None:
         return []
     old = before.survey.voters
@@ -106,11 +109,11 @@ A shorter absence may just be due to delayed polls.
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """The period for which one node led in one term.
+    """The period for which one node was the leader in one term.
 
-    ``until_s`` is the latest of three times: when the leader was last seen, when its followers last received a message
-    from it, and when its process ended. The start of a period without a leader is thus known to within a heartbeat.
-    ``missed`` says that a later poll found no leader.
+    ``until_s`` is the last time at which it is known to have led. That is the latest of three times: when a poll last
+    saw it as leader, when a follower last received a message from it, and when its process exited. The end is thus
+    accurate to within a heartbeat. ``missed`` is True if a later poll found no leader.
     """
 
     leader: str
@@ -121,10 +124,10 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """A period without a leader, which ends with the first poll that finds one.
+    """A period in which the cluster had no leader. It ends at the first poll that finds a leader again.
 
-    ``open`` says that there is no leader yet. If ``seen`` is False, no poll fell into the gap, and its real length is
-    less than ``until_s - since_s``.
+    ``open`` is True if there is still no leader. ``seen`` is False if the leader changed between two polls, so that no
+    poll observed the gap. Its real length is then less than ``until_s - since_s``.
     """
 
     since_s: float
@@ -134,7 +137,10 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
-    """Return the leaderships updated by one more poll, without those that ended more than KEPT_S ago."""
+    """Return the history of leaders (``leader_terms``), updated with the result of a new ``poll``.
+
+    Entries that ended more than KEPT_S ago are dropped.
+    """
     before = leader_terms[:-1]
     last = leader_terms[-1] if leader_terms else None
     latest: tuple[Leadership, ...]
@@ -154,7 +160,10 @@ def updated_leaderships(leader_terms: tuple[Leadership, ...], poll: Poll) -> tup
 
 
 def gaps(leader_terms: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
-    """Return the gaps between the leaderships, and the open gap after the last one if there is no leader."""
+    """Return the periods without a leader, given the history of leaders in ``leader_terms``.
+
+    If there is no leader now, the last period is still open and extends to ``now_s``.
+    """
     found = [Gap(was.until_s, now.since_s, was.missed) for was, now in pairwise(leader_terms)]
     if leader_terms and leader_terms[-1].missed:
         found.append(Gap(leader_terms[-1].until_s, now_s, open=True))
@@ -162,11 +171,11 @@ def gaps(leader_terms: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
 
 
 def _last_sign_s(leadership: Leadership, poll: Poll) -> float:
-    """Return the last time at which there is evidence that this leadership still held.
+    """Return the last time at which the node of this ``leadership`` is known to have been the leader.
 
-    It is the latest of three times: when the leader was seen, when a follower received a message from it, and when its
-    process ended. If the leader is cut off, only the followers beyond the cut count, because the nodes on the leader's
-    side keep receiving its messages.
+    It is the latest of three times: when a poll saw it as leader, when a follower received a message from it, and when
+    its process exited. If a partition has cut the leader off, only followers on the other side count. Those on its own
+    side keep receiving its messages even after it has lost its majority.
     """
     beyond = {receiver for sender, receiver in poll.survey.cuts if sender == leadership.leader}
     heard = [

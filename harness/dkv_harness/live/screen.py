@@ -37,9 +37,10 @@ from dkv_harness.runtime.terminal import duration
 
 
 TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
-"""The colours of terms, used in turn, so that a node in an older term stands out.
+"""The colours in which Raft terms are shown. Successive terms cycle through them.
 
-Red and yellow are reserved for a node's condition.
+A node that is still in an older term thus stands out. Red and yellow are not used, because they indicate a node's
+health.
 """
 CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
 SYMBOLS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
@@ -171,16 +172,19 @@ BROKEN_MIN = 2
 AROUND = 12
 """The number of terminal rows that are reserved for everything but the table of nodes."""
 BELOW_GROUPS = 10
-"""The number of terminal rows that are reserved for the groups' header and legend, and for what follows them."""
+"""The number of terminal rows that the table of Raft groups must leave free.
+
+They are needed for that table's header and legend, and for the sections below it.
+"""
 MOVES_MAX = 2
 FOOT = "q ends · `dkv-harness ui` shows the same as a page, with controls"
 
 
 def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
-    """Lay out a dashboard in at most ``height`` lines of ``width`` cells. The last line says how to quit.
+    """Lay out a dashboard in at most ``height`` lines of ``width`` columns. The last line says how to quit.
 
-    The most important parts come first and are cut last: the headline, the nodes, their disagreements. The feed of
-    events takes the rows that are left.
+    The most important parts are at the top, and are the last to be dropped if space is short. They are the headline,
+    the table of nodes, and any disagreements among the nodes. The list of recent events gets the remaining lines.
     """
     style = HEALTH_STYLE.get(dashboard.health, BAD)
     lines = [Text(line, style) for line in folded(dashboard.headline, width)]
@@ -329,7 +333,7 @@ async def _print(shown: AsyncGenerator[Dashboard]) -> None:
 
 @contextmanager
 def _keys(ended: asyncio.Event) -> Iterator[None]:
-    """Within the block, pressing q sets ``ended``, without Enter."""
+    """A context manager that sets the event ``ended`` as soon as the user presses q, without waiting for Enter."""
     if not sys.stdin.isatty():
         yield
         return

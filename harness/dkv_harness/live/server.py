@@ -28,18 +28,22 @@ from dkv_harness.runtime import signals
 
 TOKEN_HEADER = "X-DKV-Token"
 LOCAL = re.compile(r"(127(\.\d{1,3}){3}|localhost|\[::1\])(:\d{1,5})?", re.ASCII | re.IGNORECASE)
-"""Matches a loopback host with any port. With port forwarding, the browser names a port that the server cannot know."""
+"""Matches a ``Host`` header that names the loopback address, with any port.
+
+Any port is accepted because, with port forwarding, the browser uses a different port than the server.
+"""
 
 
 def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
-    """Return why a request is refused, or None if it is accepted.
+    """Return the reason for refusing an HTTP request, or None if it is accepted.
 
-    Any web page that is open in the same browser can send requests to 127.0.0.1, and requests here can kill nodes. So:
+    Requests to this server can kill nodes, and any web page in the user's browser can send requests to 127.0.0.1. There
+    are therefore two rules:
 
-    - ``Host`` must be a loopback address. Otherwise a foreign name that resolves to 127.0.0.1 (DNS rebinding) would
-      give a foreign page our origin, and that page could read ours, with its token.
-    - A request that changes something must have our ``Origin``, and the page's random token, which no other origin can
-      read.
+    - ``Host`` must be a loopback address. Otherwise another site could point its own name at 127.0.0.1 (DNS rebinding).
+      The browser would then let that site read our page, including the token.
+    - A request that changes something must have our ``Origin``, and must carry the random token that is embedded in our
+      page. Other sites cannot read that token.
     """
     host = headers.get("Host", "")
     if not LOCAL.fullmatch(host):

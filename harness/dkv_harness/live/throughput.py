@@ -1,11 +1,11 @@
 """Computes the cluster's throughput and p99 latency over time, from the nodes' own counters. It does no I/O.
 
-Time is divided into *rounds*, and the counters of all nodes are read at the start of each round. A ``Step`` is the
-difference between the readings of two rounds. Requests that move from one node to another, as after a change of leader,
-therefore cause neither a dip nor a spike.
+Time is divided into intervals called *rounds*. The counters of all nodes are read at the start of each round, and a
+``Step`` is the difference between two rounds. Because all nodes are read together, the total shows no false dip or
+spike when clients switch nodes, as they do after a change of leader.
 
-When a process exits, the requests that it has counted since its last reading are lost. If it was serving requests, the
-throughput of that step is reported as unknown, not as zero.
+When a node's process exits, its counts since the last reading are lost. If it was serving requests, the throughput of
+that step is reported as unknown, not as zero.
 """
 
 from __future__ import annotations
@@ -89,11 +89,17 @@ class Throughput:
         A reading stays valid even if its process exits or is paused before the interval is evaluated.
         """
         self._counting: set[Process] = set()
-        """The node processes whose counters may be above zero: those that were read before, or predate the first
-        reading.
+        """The node processes whose request counters cannot be assumed to start from zero.
+
+        These are the processes that were read before, or that were already running when the monitoring began. Any other
+        process is new, so its first reading is its whole increase.
         """
         self._serving: set[Process] = set()
-        """The node processes that served requests in their last measured interval, or have been a leader since then."""
+        """The node processes that are probably serving requests. If one of them cannot be read, the throughput is
+        unknown.
+
+        A process is included if it served requests in its last measured interval, or has been a leader since then.
+        """
 
     def see(self, poll: Poll) -> None:
         """Process the next poll of the cluster, and add a point to ``steps`` if one is due.
@@ -137,7 +143,10 @@ def _running(poll: Poll) -> list[Process]:
 
 
 def _readings_of_round(earlier: Mapping[Process, Meters], poll: Poll) -> dict[Process, Meters]:
-    """Return the counter readings of the measurement interval that contains ``poll``, from it and from ``earlier``."""
+    """Return each process's counter reading for the measurement interval in which ``poll`` was taken.
+
+    The readings come from ``poll`` itself, and from those in ``earlier`` that belong to the same interval.
+    """
     own = {(name, pid): poll.meters[name] for name, pid in _running(poll) if name in poll.meters}
     number = round_of(poll.at_s)
     return {process: meters for process, meters in {**earlier, **own}.items() if round_of(meters.at_s) == number}

@@ -30,7 +30,9 @@ Digests = Mapping[int, Mapping[str, str]]
 
 
 def disagreements(poll: Poll) -> list[str]:
-    """Return a sentence for each way in which nodes disagree with the leader about the leader or the voters."""
+    """Return a message for each case in which nodes report a different leader or different voters than the
+    leader does.
+    """
     leader = poll.survey.leader
     if leader is None or leader.status is None:
         return []
@@ -51,17 +53,18 @@ def disagreements(poll: Poll) -> list[str]:
 
 
 def lasting(since_s: Mapping[str, float], sentences: list[str], now_s: float) -> dict[str, float]:
-    """Return for each message in ``sentences`` the time since which it has been present in every call.
+    """Return a map from each message in ``sentences`` to the time since which it has appeared without interruption.
 
-    ``since_s`` is the result of the previous call.
+    ``since_s`` is the result of the previous call. A message that is not in it gets the time ``now_s``.
     """
     return {sentence: since_s.get(sentence, now_s) for sentence in sentences}
 
 
 def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[str, str]]:
-    """Return the table ``known`` of data digests by log index, with the newly reported digests ``heard`` added.
+    """Return a copy of ``known`` with the newly reported data hashes (digests) in ``heard`` added.
 
-    Only the highest INDEXES_KEPT indexes are kept, plus any index at which nodes differ.
+    ``known`` maps each log index to the digest that each node reported at that index. Only the INDEXES_KEPT highest
+    indexes are kept, plus any index at which the nodes' digests differ.
     """
     found = {index: dict(digests) for index, digests in known.items()}
     for name, digest in heard.items():
@@ -71,8 +74,9 @@ def remembered(known: Digests, heard: Mapping[str, Digest]) -> dict[int, dict[st
 
 
 def damage(known: Digests, where: str = "") -> list[str]:
-    """Return a list with one message about the first log index at which two nodes had different data, or an
-    empty list.
+    """Check whether two nodes have reported different data hashes for the same log index.
+
+    If so, return a list with one message about the first such index. Otherwise return an empty list.
     """
     for index, digests in sorted(known.items()):
         if _differ(digests):
@@ -146,7 +150,8 @@ class Timeline:
     def _writes(self, poll: Poll) -> Pace | None:
         """Return the throughput and latency of commits, or None if they are not known yet.
 
-        They are unknown if no commit was counted, and some leader's counters have not been measured since its election.
+        A throughput of zero is reported only if every leader's counters have been measured since its election. Until
+        then, the result is None instead.
         """
         is_measured = all(
             leader in self._earlier_meters and self._meters[leader].at_s > self._leaders_since_s

@@ -1,8 +1,10 @@
-"""A locustfile without users, which ``dkv-harness measure`` passes to Locust after all others.
+"""A locustfile without users, which ``dkv-harness measure`` passes to Locust after all other locustfiles.
 
-It adds dkv's flags and two hidden flags. Only Locust's own parser knows every abbreviation, configuration file and
-environment variable, and the flags that a locustfile adds. So ``measure`` uses ``--dkv-describe`` to ask that parser
-what the user has set, and ``--dkv-unset`` to make it drop settings.
+It adds dkv's flags, and two hidden flags for ``measure``. ``--dkv-describe`` reports which options the user has set,
+and ``--dkv-unset`` resets options to their defaults.
+
+``measure`` cannot parse the options itself. Only Locust's parser knows every abbreviation, configuration file and
+environment variable, and the flags that a locustfile adds.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The locustfile with dkv's user classes: ``locust -f "$(dkv-harness loadtests)"`` names this file.
+"""The locustfile with dkv's user classes. ``locust -f "$(dkv-harness loadtests)"`` runs this file.
 
-Importing it gives any locustfile the ``--dkv-…`` flags. ``loadtests/`` spells the same users out, to be copied.
+Any locustfile that imports it gets the ``--dkv-…`` flags. The directory ``loadtests/`` has the same user classes as
+standalone examples for copying.
 
 Locust puts this directory on ``sys.path`` and imports the file as a top-level module, so the file's name must not clash
 with another module's.
@@ -56,7 +57,10 @@ class WriteHeavyUser(KvUser):
 
 
 class WideUser(KvUser):
-    """Adds scans and transactions to gets and sets. It runs only if named, since dkv's first release has neither."""
+    """A user that runs scans and transactions as well as gets and sets.
+
+    It runs only if it is selected by name, because dkv's first release supports neither scans nor transactions.
+    """
 
     only_by_name_or_file = "kv_wide.py"
     tasks = _tasks(get=4, set=2, scan=2, txn=2)

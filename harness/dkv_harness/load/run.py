@@ -42,10 +42,10 @@ _without_runner: list[Environment] = []
 
 
 def attach(environment: Environment, *, waits: bool = False, may_get_host: bool = False) -> Run:
-    """Create ``environment.dkv``, and register it with Locust's hooks. Raises NoCluster and ValueError.
+    """Create the ``Run``, store it as ``environment.dkv``, and register its listeners. Raises NoCluster and ValueError.
 
-    A missing cluster is not an error if ``waits`` is true, because the web UI can name one later. Nor is it with
-    ``may_get_host``, because a listener of the locustfile can still name one.
+    A missing cluster is not an error in two cases. With ``waits``, the web UI can name a cluster later. With
+    ``may_get_host``, a listener of the locustfile can still name one.
     """
     if isinstance(environment.runner, WorkerRunner):
         run: Run = WorkerRun(environment)
@@ -70,7 +70,10 @@ def attach(environment: Environment, *, waits: bool = False, may_get_host: bool 
 
 
 def run_of(environment: Environment) -> SendingRun:
-    """Return the environment's ``Run``. A script that runs Locust fires no ``init``, so its first user creates it."""
+    """Return the environment's ``Run``, and create it if there is none.
+
+    That is needed if a script uses Locust as a library, because Locust's ``init`` event is then not fired.
+    """
     if not hasattr(environment, "dkv"):
         # Beginning waits for the nodes. Meanwhile Locust may kill the caller, or create users in another greenlet.
         vars(environment)["dkv_beginning"] = spawn(attach(environment).begin)

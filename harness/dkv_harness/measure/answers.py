@@ -1,8 +1,8 @@
-"""Reports for each configuration whether the requirement held before the events, and in which events it did not. Pure.
+"""Reports for each configuration whether it met the requirement before the test's events, and during each event. Pure.
 
-This does not change the verdict, which comes from the load tests. They evaluate most terms over a whole round. So a
-configuration can fail although its latency before the events is fine, and pass although a term was missed in a short
-event.
+This is only information. The verdict comes from the load tests, which evaluate most limits over a whole round. So a
+configuration can fail although its latency was fine before the events. It can also pass although it missed a limit
+during a short event.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from dkv_harness.results.record import MARK
 
 
 def lines(curve: Curve) -> list[str]:
-    """Return a line for each row. There are none unless the rounds had events or a requirement."""
+    """Return one line for each measured configuration. The list is empty if there were neither events nor a
+    requirement.
+    """
     if not curve.events and not requirement(curve):
         return []
     return [f"{row.variant.title}: {'; '.join(_clauses(curve, row))}" for row in curve.rows]
@@ -40,7 +42,10 @@ def _missed_in_rounds(row: Row) -> Counter[str]:
 
 
 def _subject(row: Row, terms: Iterable[str]) -> str:
-    """Name these terms, unless the requirement has only one."""
+    """Return the ``--dkv-require`` limits ``terms`` as the start of a phrase.
+
+    Return "" if the requirement has only one limit, which then needs no naming.
+    """
     return f"{', '.join(terms)} " if len(_terms(row)) > 1 else ""
 
 
@@ -104,10 +109,10 @@ def _in_events(curve: Curve, row: Row) -> list[str]:
 
 
 def _outside_windows(curve: Curve, row: Row) -> Iterator[str]:
-    """Yield phrases on the terms whose results the event windows do not show.
+    """Yield phrases about the ``--dkv-require`` limits whose outcome the results for each event do not explain.
 
-    Those are the terms that were missed only elsewhere, as in the warm-up, and the terms that cannot be measured per
-    window.
+    Those are the limits that were missed only outside the events, as in the warm-up, and the limits that cannot be
+    measured for a single event.
     """
     numbers = (QUIET, *curve.events)
     located = {term for number in numbers for term in row.missed_in(number)}
@@ -128,8 +133,9 @@ def _measured(row: Row, number: int) -> list[str]:
 
 
 def _misses(row: Row, number: int) -> str:
-    """Describe each term that was missed in window ``number``: its value, and in how many rounds unless it
-    was in all.
+    """Describe each ``--dkv-require`` limit that ``row`` missed in event ``number``, with the measured value.
+
+    If the limit was missed in only some rounds, the text says in how many.
     """
     rounds = len(row.windows(number))
     return ", ".join(
@@ -139,10 +145,10 @@ def _misses(row: Row, number: int) -> str:
 
 
 def _value(row: Row, number: int, text: str, *, held: bool) -> str:
-    """Format a term's measure and its median value in window ``number``, such as "p99 30.0 ms".
+    """Format the measured value for the limit ``text``, such as "p99 30.0 ms", in event ``number``.
 
-    The median is over the rounds in which the term held if ``held`` is true, and otherwise over those in which it was
-    missed.
+    The value is a median over rounds. If ``held`` is true, it uses the rounds that met the limit, and otherwise those
+    that missed it.
     """
     (term,) = parse_requirement(text)
     results = [window.terms[text] for window in row.windows(number) if text in window.terms]

@@ -1,4 +1,4 @@
-"""What the plots of a curve are made of: their x axis, their lines, and the lines of the requirement. Pure."""
+"""The building blocks of the plots of ``dkv-harness measure``: the x axis, the data lines and the limit lines. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ Quantity = Callable[[Row], tuple[Spread | None, bool]]
 
 
 class Axis:
-    """The x axis. Numbers stand at their values, and anything else evenly spaced in the order of ``--vary``."""
+    """The x axis of a plot of ``measure``.
+
+    Numeric values are placed to scale. Other values are spaced evenly, in the order in which ``--vary`` lists them.
+    """
 
     def __init__(self, rows: Sequence[Row]) -> None:
         values = list(dict.fromkeys(row.variant.values[0] for row in rows))
@@ -76,7 +79,11 @@ def line(rows: Sequence[Row], axis: Axis, quantity: Quantity, style: wording.Sty
 
 
 def lines(curve: Curve, quantity: Quantity, style: wording.Style = wording.KIND_STYLES[wording.ALL]) -> list[Line]:
-    """Return a line for each value of the second factor, or else one line in ``style``."""
+    """Return the plot lines for ``quantity``.
+
+    If two factors are varied, there is one line for each value of the second. Otherwise there is a single line, in
+    ``style``.
+    """
     axis = Axis(curve.rows)
     if len(curve.factors) == 1:
         return [line(curve.rows, axis, quantity, style)]
@@ -88,9 +95,9 @@ def lines(curve: Curve, quantity: Quantity, style: wording.Style = wording.KIND_
 
 
 def requirements(curve: Curve, measure: str, events: Sequence[int | None]) -> tuple[Requirement, ...]:
-    """Return a limit line for each requirement term on ``measure`` that the plot should show.
+    """Return the horizontal lines that mark the ``--dkv-require`` limits on ``measure``, such as ``p99``, in a plot.
 
-    Those are the terms that are not restricted to one request name, and whose ``event`` is in ``events``.
+    A limit is included if its ``event`` is in ``events``, and it is not restricted to one request name.
     """
     terms = [term for term in curve.terms if term.measure == measure and not term.name and term.event in events]
     labels: dict[float, list[str]] = {}

@@ -14,7 +14,10 @@ WORKERS_MAX = 8
 Three workers already saturate a leader, and each further worker takes 100 MB and adds connections.
 """
 CPU_PER_LOCUST_PROCESS = 0.2
-"""The CPU limit of a leader, as a share of a core, up to which a single Locust process can saturate that leader."""
+"""The CPU that one Locust process can keep busy at a leader, as a fraction of a core.
+
+If the leader's CPU limit is no higher, a single Locust process can saturate it.
+"""
 
 
 def workers(specs: Sequence[ClusterSpec], cores: float) -> int:
@@ -28,7 +31,10 @@ def workers(specs: Sequence[ClusterSpec], cores: float) -> int:
 
 
 def cpu_to_try(specs: Sequence[ClusterSpec], cores: float) -> float | None:
-    """Return a lower CPU limit, with which the nodes take half of the cores at most; None if it would be too low."""
+    """Suggest a lower CPU limit for the nodes, with which they use at most half of the cores together.
+
+    Return None if that limit would be below CPU_MIN.
+    """
     locust_processes = min(max(1, cores // 2), WORKERS_MAX)
     shares = [cores / 2 / max(spec.count for spec in specs), CPU_PER_LOCUST_PROCESS * locust_processes]
     shares.append(max(spec.cpu or 1 for spec in specs) / 2)

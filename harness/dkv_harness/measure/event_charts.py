@@ -21,7 +21,7 @@ from dkv_harness.results.statistics import Spread
 
 HEADINGS = {"stall_ms": "longest stall", "p99_ms": "p99 latency", "command_ms": "time of the command"}
 MEASURES = {"stall_ms": STALL, "p99_ms": "p99"}
-"""Maps the column that a panel plots to the measure of the requirement terms that the panel shows as limit lines."""
+"""Maps each plotted column to its name in ``--dkv-require``, so that a panel can draw the matching limits as lines."""
 EVENT_LINES_MAX = 4
 """The maximum number of events in one image. More lines could not be distinguished in a small panel."""
 COMMAND_CHARACTERS_MAX = 60
@@ -87,7 +87,9 @@ def _of_each_event(curve: Curve, rows: Sequence[Row], numbers: Sequence[int], co
 
 
 def _of_worst_events(curve: Curve) -> list[Curves]:
-    """Return panels with a line for each value of the second factor."""
+    """Return panels that show each configuration's worst event, with one line for each value of the second varied
+    factor.
+    """
 
     def highest_p99(row: Row) -> tuple[Spread | None, bool]:
         return of_window(curve.worst_event(row), "p99_ms")(row)
@@ -119,9 +121,10 @@ def _panel(axis: Axis, stem: str, heading: str, lines: Sequence[Line], required:
 
 
 def _endless(rows: Sequence[Row], numbers: Sequence[int]) -> str:
-    """Return a note that names the stalls that never ended in some round, since the plot cannot show them.
+    """Return a note that lists the stalls that never ended, because a plot cannot show an infinite time.
 
-    If there are none, the note names the recoveries that never ended. If there are none either, return "".
+    If all stalls ended, the note lists the events that the cluster never recovered from. If there is nothing to list,
+    return "".
     """
     for column, name in (("stall_ms", "stall"), ("recovery_ms", "recovery")):
         places = []

@@ -171,8 +171,9 @@ class Variant:
 
     @property
     def sets_pace(self) -> bool:
-        """Whether a factor fixes the rate or the number of users, so that no search for the limit is needed to choose a
-        rate.
+        """Whether this configuration has a given request rate or number of users.
+
+        If so, ``measure`` does not need to search for the throughput limit in order to choose a rate.
         """
         return RATE_FLAG in self.load_flags or USERS_FLAG in self.load_flags
 
@@ -184,8 +185,8 @@ class Variant:
 def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: int = 0) -> list[Variant]:
     """Return a ``Variant`` for each combination of the values of one or two ``--vary`` options. Raises UsageError.
 
-    They are grouped by the value of the second factor. ``fixed`` has the value, as text, of each factor that an option
-    has fixed.
+    The variants are grouped by the value of the second factor. ``fixed`` maps each factor that the user has set to a
+    constant to that value, as text.
     """
     factors: dict[str, dict[str, Value]] = {}
     for vary, count_max in zip(varied, (VALUES_MAX, LINES_MAX), strict=False):
@@ -219,7 +220,10 @@ def _check_fits(spec: ClusterSpec) -> None:
 
 
 def _values(name: str, listed: str, count_max: int) -> dict[str, Value]:
-    """Return the values of one ``--vary`` by their unmasked texts."""
+    """Parse the comma-separated values of one ``--vary`` option. Raises UsageError.
+
+    The keys of the result are the values as typed. Secrets are masked in each ``Value.text``, but not in the keys.
+    """
     texts = [text.strip() for text in listed.split(",")]
     if not all(texts) or len(texts) > count_max:
         raise UsageError(f"--vary takes a name and 1 to {count_max} values, as in nodes=3,5,7")

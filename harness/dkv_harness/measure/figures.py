@@ -82,7 +82,10 @@ RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 rati
 
 @dataclass
 class Row:
-    """What has been measured of one variant. ``runs`` has each record by its run's name, such as "round 2"."""
+    """The results for one measured configuration (``Variant``).
+
+    ``runs`` maps the name of each run, such as "round 2", to its result.
+    """
 
     variant: Variant
     runs: dict[str, Result] = field(default_factory=dict)
@@ -186,7 +189,7 @@ class Row:
 
     @property
     def warnings(self) -> list[str]:
-        """Each warning once, after the names of the runs that gave it."""
+        """The distinct warnings of this row's runs, each prefixed with the names of the runs that produced it."""
         names: dict[str, list[str]] = {}
         for name, result in self.runs.items():
             for warning in result.warnings:
@@ -244,7 +247,9 @@ class Curve:
 
     @property
     def names(self) -> list[str]:
-        """The most frequent request names, unless they are only those of dkv's key-value users."""
+        """The most frequent request names, or an empty list if there is only one name or all belong to dkv's key-value
+        users.
+        """
         counts = Counter[str]()
         for run in (run for row in self.rows for run in row.rounds):
             counts.update({name: requests.succeeded + requests.failed for name, requests in run.names.items()})
@@ -264,7 +269,9 @@ class Curve:
 
     @property
     def factors(self) -> list[str]:
-        """The factor on the x axis, and the one that has a line for each value, if there is one."""
+        """The names of the varied factors. The first is on the x axis. A second, if any, gets one plot line for each of
+        its values.
+        """
         return [value.factor for value in self.rows[0].variant.values]
 
 

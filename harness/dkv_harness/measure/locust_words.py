@@ -25,7 +25,10 @@ from dkv_harness.measure.factors import KEYS_FLAG, RATE_FLAG, USERS_FLAG, Varian
 USERS_FILE = Path(load.__file__).with_name("dkv_users.py")
 FLAGS_FILE = Path(load.__file__).with_name("dkv_measure.py")
 ROUND_S = 10
-"""The default length of a round. At 500 requests per second, 50 of them lie beyond its p99."""
+"""The default duration of a measurement round.
+
+At 500 requests per second, a round then has 50 requests that are slower than its p99.
+"""
 SEARCH_STEPS = 8
 """About how many steps a search takes."""
 RESERVED = ("dkv_out", "dkv_run_dir", "dkv_find_limit", "dkv_nodes", "dkv_system", "master", "worker", "headful")
@@ -47,7 +50,11 @@ In the same folder as dkv's files, ``--html report.html`` would overwrite dkv's 
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """Locust's options by name: those ``typed`` after ``--``, and those ``configured`` in its files and variables."""
+    """The Locust options that the user has set, by name.
+
+    ``typed`` has those from the command line after ``--``. ``configured`` has those from Locust's configuration files
+    and environment variables.
+    """
 
     typed: dict[str, Any] = {}
     configured: dict[str, Any] = {}
@@ -60,7 +67,11 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def locustfiles(words: Sequence[str]) -> str:
-    """Return the value for ``-f``. As in Locust, it is found before the other flags are known."""
+    """Return the value for Locust's ``-f``: the user's locustfiles or else dkv's, followed by the file with dkv's
+    flags.
+
+    Like Locust, this parses ``-f`` on its own, before the other flags are defined.
+    """
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("-f", "--locustfile", nargs="?")
     return f"{parser.parse_known_args(words)[0].locustfile or USERS_FILE},{FLAGS_FILE}"
@@ -90,14 +101,14 @@ class LocustWords:
 
         value_bytes = 0
         self.preload_s: dict[str, float] = {}
-        """About how long the keys take to write, by the variant's title."""
+        """The estimated time for preloading the keys, for each configuration by its title."""
         for variant in variants:
             options, self._plan = _planned(self._given | _options_of(variant))
             value_bytes = max(value_bytes, self._plan.value_bytes)
             keys = options.dkv_keys if flags.are_keys_given(options) else 0
             self.preload_s[variant.title] = keys / max(1, records.fillable_keys(self._plan.value_bytes))
         self.keys: int = options.dkv_keys
-        """The number of keys. By default it is the same for all variants, and small enough for a fast fill."""
+        """The number of keys. By default it is the same for all configurations, and small enough to preload quickly."""
         are_keys_given = "dkv_keys" in self._given or KEYS_FLAG in variants[0].load_flags
         has_own_users = Path(self._given.get("locustfile", USERS_FILE)).resolve() != USERS_FILE.resolve()
         if not are_keys_given and records.fillable_keys(value_bytes) < self.keys:
@@ -146,10 +157,10 @@ class LocustWords:
 
     @property
     def allows_workers(self) -> bool:
-        """Whether ``measure`` may start Locust workers.
+        """Whether ``measure`` may start Locust worker processes.
 
-        It may not if the user has set worker options. Nor may it for a closed loop or a fleet from the user's own
-        locustfile, which may rely on the global variables of a single process.
+        It may not if the user has set any worker option. Nor may it if the user's own locustfile runs without a fixed
+        rate or as a ``FleetUser`` fleet. Such a file may rely on global variables, which workers do not share.
         """
         is_own_closed_loop = (self._is_closed_loop or self.is_for_fleet) and "locustfile" in self._given
         return not is_own_closed_loop and self._given.keys().isdisjoint(OF_WORKERS)

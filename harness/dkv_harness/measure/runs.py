@@ -1,6 +1,6 @@
-"""One run of a curve: a new cluster, and a headless Locust that keeps its result record.
+"""Performs one run of ``measure``: it starts a new cluster, and runs a headless Locust that saves its result.
 
-Each run has a new cluster, so that no run inherits the backlog of a search, or the nodes that an event has killed.
+The cluster is new so that a run inherits nothing from the previous one, such as a backlog of requests or killed nodes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,9 @@ SLACK_FACTOR = 5
 
 
 class Unpaced(HarnessError):
-    """The locustfile's users keep their own pace, so they can neither search for a limit nor hold a rate."""
+    """Raised if the locustfile's users cannot send at a given rate. Both the limit search and fixed-rate rounds need
+    that.
+    """
 
 
 def settings(words: Sequence[str]) -> Settings:

@@ -1,4 +1,4 @@
-"""``Series`` does the runs of one curve in their order, and shows its progress."""
+"""``Series`` performs all runs of one ``dkv-harness measure`` command in order, and shows its progress."""
 
 from __future__ import annotations
 

@@ -95,7 +95,10 @@ def _percentile(row: Row, name: str, percentile: str) -> Spread | None:
 
 
 def by_event(curve: Curve) -> list[list[str]]:
-    """Return the table of what each event cost, below the undisturbed results. It is empty without events."""
+    """Return the table of each event's impact on the requests, starting with the baseline before the events.
+
+    It is empty if there were no events.
+    """
     return _event_grid(curve, "event", OF_EVENTS, Row.event_spread)
 
 
@@ -136,7 +139,10 @@ def _cause(row: Row) -> str:
 
 
 def _grid(curve: Curve, rows: Sequence[dict[str, str]]) -> list[list[str]]:
-    """Put each variant's values before its cells. An empty column is left out."""
+    """Build a table from ``rows``, which has one dict from heading to cell text for each configuration.
+
+    The first columns are the values of the varied factors. A column without any text is left out.
+    """
     headings = [heading for heading in rows[0] if any(cells[heading] for cells in rows)]
     lines = [[*curve.factors, *headings]]
     for row, cells in zip(curve.rows, rows, strict=True):
@@ -222,7 +228,7 @@ def _other_limits(curve: Curve) -> Iterator[str]:
 
 
 def requirement(curve: Curve) -> str:
-    """Return what the searches required, or "" if there was none."""
+    """Return the requirement that was used in the searches for the throughput limit, or "" if no search ran."""
     return next((row.limit.requirement for row in curve.rows if row.limit), "")
 
 
@@ -313,7 +319,10 @@ def _event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
 
 
 def _window_latencies(curve: Curve, row: Row) -> dict[str, Any]:
-    """Return the latency before the first event and in each event, and the terms that it missed in any round."""
+    """Return the CSV fields for one configuration's latency before the first event and during each event.
+
+    For each of those periods, a further field lists the ``--dkv-require`` limits that were missed in any round.
+    """
     if not curve.events:
         return {}
     fields: dict[str, Any] = {}

@@ -1,7 +1,7 @@
-"""Picks the operations of the history that lead from a violation to its cause.
+"""Selects operations from the history that help the reader of a report to find the cause of a violation.
 
-A minimal sub-history proves a violation, but may leave out the write that caused it, and it does not show which nodes
-were followers. Other checks have no sub-history at all.
+A checker's own evidence is often not enough. A minimal sub-history proves a violation, but may omit the write that
+caused it, and does not show which nodes were followers. Some checks give no sub-history at all.
 """
 
 from __future__ import annotations
@@ -16,9 +16,12 @@ from dkv_harness.report.operations import READS, answered, describe, shown
 from dkv_harness.report.recording import Recording
 
 ONSET = "onset_s"
-"""The field of a check's ``detail`` whose presence means that the check's time is the start of a lasting problem."""
+"""A key in a check's ``detail`` dict that marks a lasting problem, such as a cluster that stopped serving.
+
+If the key is present, the check's time is when the problem started.
+"""
 STALLED = "stalled_nodes"
-"""The field of a check's ``detail`` that lists the nodes which have served no request since the problem began."""
+"""A key in a check's ``detail`` dict. Its value lists the nodes that have served no request since the problem began."""
 SHOWN_MAX = 8
 VIOLATIONS_MAX = 10
 """The maximum number of violations for which related operations are collected.
@@ -26,7 +29,7 @@ VIOLATIONS_MAX = 10
 Each costs one pass over the history, and a history may have a violation for each of its keys.
 """
 GROWING = ("append", "set")
-"""The models whose values only gain elements."""
+"""The checker's data models in which a value only ever gains elements."""
 FORWARDING = "A follower forwards a write to its leader, so a wrong write may be the fault of either node."
 
 
@@ -51,7 +54,10 @@ def related_operations(recording: Recording, check: Check) -> list[str]:
 
 
 def _on_key(recording: Recording, check: Check) -> list[Operation]:
-    """Return the last writes to the key that may have taken effect, together with the check's sub-history."""
+    """Return the operations of the check's sub-history, plus the last earlier writes to the same key.
+
+    Writes that certainly had no effect are left out.
+    """
     if check.key is None or check.time_s is None:
         return []
     earlier = [each for each in recording.operations if each.key == check.key and each.invoke_s <= check.time_s]
@@ -61,9 +67,10 @@ def _on_key(recording: Recording, check: Check) -> list[Operation]:
 
 
 def _lacking(check: Check) -> str:
-    """Return a sentence that names the elements which a wrong read of a list or set lacks, or "".
+    """For a wrong read of a list or set, return a sentence that names the missing elements. Otherwise return "".
 
-    It compares that read with an earlier read. The sentence is needed because long values are shown truncated.
+    The missing elements are those that an earlier read returned. The reader could not find them otherwise, because the
+    report truncates long values.
     """
     proof = summary.story(check)
     wrong = summary.culprit(check, proof)

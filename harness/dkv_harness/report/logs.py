@@ -1,9 +1,10 @@
 """Extracts the nodes' log lines around one moment of a run, each with its time on the run's clock.
 
-During a run, the testbed polls the sizes of the logs (``LogSizes``). A line gets the time of the poll that first saw
-it. The line's own timestamp is more exact, but is used only if it lies between that poll and the previous one, so that
-a node's wrong clock cannot misplace a line. A Maelstrom node also logs the *messages* that it sends and receives, in a
-second file.
+During a run, the testbed polls the sizes of the logs (``LogSizes``). So each line is known to have been written between
+two polls. If the line's own timestamp lies between them, it is used. Otherwise the node's clock may be wrong, and the
+line gets the time of the later poll.
+
+A Maelstrom node has a second log, with the *messages* that it sends and receives.
 
 Invariants: the lines of one file keep their order, and an excerpt has a bounded size however much was logged.
 """
@@ -30,19 +31,25 @@ The page then still fits in an e-mail.
 ROW_BYTES = 24
 """The bytes that a line takes in the page in addition to its text."""
 AFTER_SHARE = 0.25
-"""The share of a file's byte budget that is reserved for lines after the moment of interest.
+"""The fraction of a log excerpt's bytes that is reserved for the lines after the violation.
 
-It is small, because the cause of a violation lies before that moment.
+It is small, because the cause of a violation lies before it.
 """
 READ_BYTES_MAX = 4 << 20
-"""The most bytes read from one file on each side of the moment. Far fewer are kept, since long lines are cut."""
+"""The maximum number of bytes read from one log file before the moment of interest, and again after it.
+
+Far fewer bytes end up in the report, because long lines are truncated.
+"""
 LINE_CHARS_MAX = 2000
 """Longer log lines are cut. A traceback in one line of JSON has about this length."""
 MESSAGE_CHARS_MAX = 400
 BUFFERED_S = 0.1
 """How long a logger may buffer a line before it writes it."""
 CRASH_OFFSETS = "log_bytes_at_crash"
-"""The field of a check's ``detail`` with each log's size, named as in ``LogSizes``, at its node's first crash."""
+"""A key in a check's ``detail`` dict. Its value maps each log file to its size when its node first crashed.
+
+The files are named as in ``LogSizes``.
+"""
 
 Read = Callable[[str, int, int], bytes]
 """A function that returns a file's bytes between two offsets, or fewer if the file is shorter."""
@@ -78,10 +85,11 @@ class Excerpt:
 def excerpt(
     polls: Sequence[LogSizes], moment_s: float, read: Read, crashes: Mapping[str, int] | None = None
 ) -> Excerpt:
-    """Select all lines if they fit the byte budget, and otherwise those nearest to ``moment_s``.
+    """Select the log lines for a report: all if they fit the size limit, and otherwise those nearest to ``moment_s``.
 
-    The files share the budget equally, and what small files do not need goes to the large ones. ``crashes`` has the
-    size of a file when its node crashed, which is that file's moment.
+    Each file gets an equal part of the limit, and the space that small files leave goes to the large ones. ``crashes``
+    maps a file to its size when its node crashed. For such a file, the lines nearest to that offset are selected
+    instead.
     """
     growths: dict[str, list[LogSizes]] = {}
     for poll in polls:
@@ -104,7 +112,7 @@ def excerpt(
 
 
 class _File:
-    """One log file, with the polls at which it had grown."""
+    """One log file, together with the polls of its size that found it had grown."""
 
     def __init__(self, name: str, polls: Sequence[LogSizes], read: Read, crash: int | None) -> None:
         self._name = name
@@ -153,7 +161,10 @@ def _time_s(text: str, poll: LogSizes) -> float:
 
 
 def _in_order(newest_first: Iterable[Line]) -> Iterator[Line]:
-    """Yield the lines, with times moved earlier where needed, so that none is later than the next one in its file."""
+    """Yield the lines of one log file, newest first, with their times corrected to match their order in the file.
+
+    If a line's time is later than that of the line after it, it gets that line's time.
+    """
     return itertools.accumulate(newest_first, lambda later, line: replace(line, time_s=min(line.time_s, later.time_s)))
 
 

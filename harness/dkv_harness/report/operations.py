@@ -40,10 +40,10 @@ def mismatched(operation: Operation) -> bool:
 
 
 def client_rows(operations: Sequence[Operation]) -> Mapping[int, int]:
-    """Map each process to a row of the timeline.
+    """Map each process number of the history to a row of the timeline, so that each client stays in one row.
 
-    After an operation with an unknown outcome, a client continues under a new process number. The new process gets the
-    row that was freed last, which normally keeps the client in its row.
+    After an operation with an unknown outcome, a client continues under a new process number. A new process therefore
+    gets the row that became free most recently, which is normally the same client's.
     """
     first: dict[int, float] = {}
     last: dict[int, float] = {}

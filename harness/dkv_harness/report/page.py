@@ -28,17 +28,24 @@ from dkv_harness.report.statistics import Band
 from dkv_harness.runtime.terminal import clean
 
 LIST_LENGTH_MIN = 8
-"""The least length of a list that is stored as a splice. Shorter ones, such as a cas's pair, are stored whole."""
+"""The minimum length from which a list is stored as its difference from an earlier list (a "splice").
+
+Shorter lists, such as the two values of a cas, are stored whole.
+"""
 VALUE_CHARS_MAX = 400
 """Longer values are cut, because a tooltip has no room for more."""
 SPLICED_ELEMENTS_MAX = 100_000
-"""The most elements in all splices together, about 1 MB. Beyond that, only a list's length and ends are stored.
+"""The limit on the total number of list elements that the page stores as differences between lists ("splices").
 
-The limit is reached when a history's lists do not resemble one another.
+It corresponds to about 1 MB. Beyond it, only each list's length and its first and last elements are stored. The limit
+is reached only if a history's lists have little in common.
 """
 LIST_ENDS = 10
 SAMPLES_MAX = 30_000
-"""The number of node samples (about 0.8 MB) above which those in which only a log index changed are thinned out."""
+"""If a run has more node status samples than this (about 0.8 MB), some are left out of the page.
+
+Only samples in which nothing but a log index changed are dropped.
+"""
 SAME = -1
 """The marker in the column ``result`` for a result that equals the operation's value."""
 
@@ -115,7 +122,10 @@ def _common_ends(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]
 
 
 def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> Columns:
-    """Encode operations, which must be ordered by start time. f, key, node and error share the table ``names``."""
+    """Encode operations as columns for the page. They must be ordered by start time.
+
+    The fields ``f``, ``key``, ``node`` and ``error`` are stored as indexes into the table ``names``.
+    """
     values = Values(unordered=unordered)
     number = Table()
     process_rows = client_rows(these)
@@ -248,7 +258,7 @@ SCRIPTS = (
     "answer.js",
     "report.js",
 )
-"""The page's scripts, in order: each uses only those before it."""
+"""The page's JavaScript files in load order. Each depends only on the files before it."""
 ASSETS = ("report.html", "report.css", *SCRIPTS)
 CHECKS_DRAWN_MAX = 6
 """The most violations whose minimal sub-history is drawn. More failures than this usually share one cause."""

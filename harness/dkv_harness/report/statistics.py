@@ -20,11 +20,12 @@ from dkv_harness.survey.survey import claimant_among
 
 @dataclass(frozen=True, slots=True)
 class Band:
-    """One fault from its injection to its healing, which the report draws as a band on the timeline.
+    """One fault from its injection until it was healed, which the report draws as a band on the timeline.
 
-    The injection lasted from ``began_s`` to ``set_s``. ``healed_s`` is None if the fault was never healed. ``fired`` is
-    whether a probe saw it take effect: False also if it could not be injected, and None if that cannot be observed.
-    ``refusal`` is the reason if it could not be injected.
+    Injecting it took from ``began_s`` to ``set_s``. ``healed_s`` is None if it was never healed.
+
+    ``fired`` is True if a probe saw the fault take effect, and None if that cannot be observed. It is False if the
+    fault had no effect or could not be injected. In the latter case, ``refusal`` says why.
     """
 
     fault: int
@@ -90,9 +91,10 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The time to the next successful operation, from a fault's injection and from its healing. None means never.
+    """How long it took until the next successful operation, once from a fault's injection and once from its healing.
 
-    Only operations that *began* after that moment count: an answer that was already on its way proves nothing.
+    None means that none succeeded. Only operations that began after the injection or healing count, because an answer
+    that was already in flight does not show a recovery.
     """
 
     fault: int
@@ -131,7 +133,10 @@ def availability(operations: Sequence[Operation]) -> float | None:
 
 
 def longest_silence(operations: Iterable[Operation], end_s: float) -> Gap:
-    """Return the longest interval in which no client got an answer. It may begin or end with the run."""
+    """Return the longest interval in which no client got an answer.
+
+    The intervals before the first answer and after the last answer count too.
+    """
     answers = sorted(op.return_s for op in operations if answered(op) and op.return_s is not None)
     edges = [0.0, *answers, max([end_s, *answers[-1:]])]
     return max((Gap(*pair) for pair in itertools.pairwise(edges)), key=lambda gap: gap.length_s)
@@ -151,7 +156,11 @@ def rounds(samples: Iterable[NodeSample]) -> list[list[NodeSample]]:
 
 
 def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
-    """Map each node that is missing from the last poll to the time of the poll in which it last disappeared."""
+    """Return the nodes that were removed during the run, each with the time of its removal.
+
+    A node counts as removed if the last poll lacks it. The time is that of the first poll since which it has been
+    absent.
+    """
     gone: dict[str, float] = {}
     present: set[str] = set()
     for poll in rounds(samples):

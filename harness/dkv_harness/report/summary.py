@@ -27,7 +27,7 @@ RERUNS = 10
 Ten reruns have a 94 % chance of reproducing a violation that occurs in one run out of four.
 """
 STEPS = "last_steps"
-"""The key in a verdict's statistics whose value is the lines that describe the steps of the run's last episode."""
+"""A key in a verdict's statistics. Its value lists, as lines of text, the steps of the run's last fault episode."""
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults", STEPS})
 
 
@@ -76,13 +76,16 @@ def replay(recording: Recording) -> str:
 
 
 def replay_command(directory: str, *, is_violation: bool) -> str:
-    """Return the command that replays a chaos run: once, or after a violation until it fails again."""
+    """Return the shell command that replays a chaos run.
+
+    If the run found a violation, the command repeats the run up to RERUNS times, until it fails again.
+    """
     command = f"dkv-harness chaos --replay {shlex.quote(directory)}"
     return f"{command} --reruns {RERUNS}" if is_violation else command
 
 
 def steps(verdict: Verdict) -> list[str]:
-    """Return the steps of the episode that led to a violation. Other runs have none."""
+    """Return the steps of the fault episode that led to the run's violation, or an empty list if there are none."""
     lines = verdict.statistics.get(STEPS)
     return [*map(str, lines)] if verdict.validity is Validity.INVALID and isinstance(lines, list) else []
 
@@ -101,10 +104,11 @@ def headline(recording: Recording) -> str:
 
 
 def violation(recording: Recording) -> tuple[Check, float] | None:
-    """Return the first violated check that has a time, together with that time; None if nothing was violated.
+    """Return the run's main violation as (check, time), or None if no check was violated.
 
-    If none has a time, as after a crash, return the first violated check with the time at which the run noticed the
-    violation, or else with the run's end.
+    It is the first violated check that has a time. Some checks, such as that for a crash, have no time. If all violated
+    checks are of that kind, the first is returned with the time at which the run noticed it, or else with the run's
+    end.
     """
     violated = [check for check in recording.verdict.checks if check.validity is Validity.INVALID]
     for check in violated:
@@ -171,9 +175,10 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
 
 def _fired(recording: Recording) -> str:
-    """Summarise how many faults *fired* (were seen to take effect).
+    """Return a text that counts the faults that took effect ("fired"), that did not, and that are undecided.
 
-    A fault is undecided if the run stopped before its probe, or if the probe could not tell.
+    A probe checks the effect of each fault. A fault is undecided if the probe could not tell, or if the run stopped
+    before the probe.
     """
     words = {True: "fired", False: "did not", None: "undecided"}
     counts = {word: sum(band.fired is fired for band in recording.faults) for fired, word in words.items()}

@@ -33,9 +33,9 @@ LAST_MESSAGES = 6
 Lines and messages are per node. With five nodes they fill two screens of a CI log.
 """
 FIRST_FAULTS = 2
-"""How many faults are shown after the start of a lasting problem.
+"""For a lasting problem, such as a stalled cluster, the report shows this many of the faults that came after its start.
 
-Later faults hit a cluster that already had the problem.
+Any later faults hit a cluster that already had the problem.
 """
 ALIKE_MAX = 3
 """How many lines are kept of a series of log lines that differ only in numbers.
@@ -46,9 +46,10 @@ LINE_CHARS_MAX = 300
 """Longer log lines are cut, except a node's last one, which may be the traceback of a crash."""
 STATE_LINE = re.compile(r"logger=dkv\.(raft|cluster)\b")
 STATE_LINES = 4
-"""How many earlier log lines on Raft, storage and membership are shown in addition to a dkv node's last lines.
+"""The number of extra log lines about Raft, storage and membership that the report shows for each dkv node.
 
-Such lines are rare and often show the cause, but a restart or a few failed requests push them out of the last lines.
+They come from before the node's last log lines. Such lines are rare and often show the cause of a violation. Without
+this they would often be missed, because a restart or a few failed requests fill the last lines.
 """
 FURTHER_VIOLATIONS = 2
 APART_S = 3.0
@@ -184,11 +185,12 @@ def faults(recording: Recording) -> list[str]:
 
 
 def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
-    """Return sections with the last faults and each node's last lines before the violation.
+    """Return the report sections that show what led up to a violation: the last faults, and each node's last log lines.
 
-    For an undecided run they are those before its end. A valid run has none. The cause of a lasting problem may
-    lie on either side of its onset, so the first faults and lines after that are shown too. Violations at other times
-    follow with their own sections.
+    For an undecided run, they show what preceded the run's end. A valid run has no such sections.
+
+    For a lasting problem, such as a stall, the first faults and log lines after its start are shown too, because the
+    cause may lie on either side. Further violations at other times get their own sections.
     """
     if recording.verdict.validity is Validity.VALID:
         return []
@@ -275,7 +277,10 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
 
 
 def _state_lines(recording: Recording, moment_s: float) -> list[str]:
-    """Format each node's last lines since the load began that match STATE_LINE and precede ``_last_lines``."""
+    """Format each node's latest log lines about Raft, storage and membership (STATE_LINE).
+
+    They are taken from the time between the start of the load and the lines that ``_last_lines`` shows.
+    """
     earlier = [line for line in recording.logs.lines if not line.is_message and line.time_s <= moment_s + LOG_POLL_S]
     lines = []
     for node in sorted({line.node for line in earlier}, key=by_number):

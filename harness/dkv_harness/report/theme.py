@@ -19,6 +19,8 @@ def stylesheet(layout: str = "") -> str:
 
 
 def standalone(image: str) -> str:
-    """Replace the stylesheet's variables in an SVG by their light values, which any viewer of images can show."""
+    """Replace the CSS variables in an SVG with their values for the light theme, so that any image viewer can
+    show it.
+    """
     values = dict(re.findall(r"(--[\w-]+): (?:light-dark\()?(#\w+|[^;]+)", stylesheet()))
     return re.sub(r"var\((--[\w-]+)\)", lambda found: values.get(found[1], found[0]), image)

@@ -13,7 +13,7 @@ INNERMOST_FIRST = ("Fatal Python error", "panic:", "fatal error:", 'Exception in
 and Java.
 """
 CRASHED_THREAD = "Current thread "
-"""Marks the thread that got the signal. faulthandler lists others before it."""
+"""The text by which Python's faulthandler marks the thread that crashed. Other threads may be listed before it."""
 CHAINED = ("During handling of the above exception", "The above exception was the direct cause")
 
 

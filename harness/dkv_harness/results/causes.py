@@ -55,7 +55,9 @@ class Diagnosis(msgspec.Struct, frozen=True):
     """
     node: str = ""
     event: str = ""
-    """The node and the event in which the slow requests are concentrated, if there is one."""
+    """``node`` and ``event`` name the node and the test event in which the slow requests are concentrated, or
+    are "".
+    """
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +73,10 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     """The share of the time for which the node was throttled by the testbed's ``--cpu`` limit or ``slow-cpu`` fault."""
     quota: float | None = None
     quota_throttled: float | None = None
-    """The CPU quota of the node's container, which other processes may share, and how often it was used up."""
+    """``quota`` is the CPU quota of the node's container, which other processes may share.
+
+    ``quota_throttled`` says how often the container had used up that quota.
+    """
     fsync_ms: float | None = None
     commit_ms: float | None = None
     """The mean time to commit a log entry. It is None unless the node was a leader."""
@@ -104,7 +109,9 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
-    """The means of the nodes, of Locust's busiest process and of Locust's machine, over one period of a test."""
+    """The mean resource usage over one period of a test: of each node, of the busiest Locust process, and of Locust's
+    machine.
+    """
 
     nodes: dict[str, NodeProfile] = {}
     locust_cpu: float = 0.0
@@ -113,7 +120,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     locust_quota_throttled: float | None = None
     locust_blocked: float = 0.0
     locust_late_ms: float | None = None
-    """How long after its scheduled time a request was sent. A closed loop has no schedule."""
+    """The mean delay with which Locust sent requests after their scheduled times. It applies only to a test at a fixed
+    rate.
+    """
     machine_busy: float = 0.0
     other_programs: float | None = None
     stolen: float | None = None
@@ -141,8 +150,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     def has_waited(self) -> bool:
         """Whether the test's processes waited noticeably for a CPU core.
 
-        Under a light load, processes seldom need a core, so their wait is a small share of the time. It therefore also
-        counts if Locust's wait was more than half of its CPU time.
+        That is so if any of them waited for at least the fraction CORE_WAIT_SHARE_MIN of the time. A lightly loaded
+        process seldom needs a core, and so never reaches that fraction. So it is also true if Locust waited for more
+        than half as long as it ran.
         """
         return self.core_wait >= CORE_WAIT_SHARE_MIN or self.locust_core_wait > self.locust_cpu / 2
 
@@ -153,7 +163,10 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Concentration:
-    """A node or an event that has ``share`` of the slow requests, which is far more than its share of all."""
+    """A node or a test event in which the slow requests are concentrated.
+
+    ``share`` is its fraction of the slow requests, which is far higher than its fraction of all requests.
+    """
 
     name: str
     share: float
@@ -169,9 +182,9 @@ class SlowRequests:
     requests: str
     measure: str = ""
     latency_ms: float
-    """The latency to explain: the percentile or maximum that ``measure`` names.
+    """The latency that the diagnosis must explain: the percentile or maximum that ``measure`` names, such as the p99.
 
-    Without such a measure, it is the median latency, weighted by waiting time.
+    If ``measure`` names neither, it is a median in which each request is weighted by its own latency.
     """
     from_ms: float = 0.0
     """The latency from which a request counts as slow."""
@@ -218,7 +231,9 @@ def distortion(profile: Profile) -> str:
 
 
 def contention(profile: Profile) -> str:
-    """Return a sentence if Locust's machine was full, and it is not known whether other programs filled it."""
+    """Return a warning if Locust's machine had no CPU to spare and it is unknown which programs used it. Otherwise
+    return "".
+    """
     is_full = profile.machine_used > MACHINE_SHARE_MAX
     if profile.other_programs is None and is_full and profile.has_waited:
         waited = f"the test waited for a core {profile.core_wait:.0%} of the time"

@@ -16,9 +16,9 @@ MATTERS = 0.05
 Two runs of the same program differ by this much.
 """
 LARGE = 0.2
-"""The relative difference that a confidence interval must exclude before two runs count as equal.
+"""Two runs count as equal only if the confidence interval rules out a relative difference of this size.
 
-An interval that includes both no difference and a difference of this size is too noisy for a verdict.
+If the interval includes both zero and this difference, the result is too noisy for a verdict.
 """
 RATE_UNIT = "/s"
 FAILED_UNIT = "% failed"
@@ -83,9 +83,10 @@ class Thresholds:
 
     @property
     def limit_factor(self) -> float:
-        """The factor by which the maximum throughputs found by two searches must differ to count as a change.
+        """The factor by which two runs' maximum throughputs must differ to count as a change.
 
-        It is at least LIMIT_GAP, whatever the tolerance, because a search is no more exact than that.
+        Each maximum is found by a search that is only accurate to a factor of LIMIT_GAP. So this factor is at least
+        LIMIT_GAP, whatever the tolerance.
         """
         return max(LIMIT_GAP, self.throughput_factor)
 
@@ -132,7 +133,7 @@ def loss(ratio: float, more_is_better: bool) -> float:
 
 
 def slight(ratio: float, more_is_better: bool) -> Change:
-    """Return the verdict on a clear difference that is below the threshold."""
+    """Return "slightly slower" or "slightly faster", for a difference that is significant but below the threshold."""
     return Change.SLIGHTLY_SLOWER if loss(ratio, more_is_better) > 0 else Change.SLIGHTLY_FASTER
 
 

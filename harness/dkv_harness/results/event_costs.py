@@ -48,9 +48,10 @@ class EventWindow:
     command: str
     from_s: float = 0
     at_s: float = 0
-    """When the event began: the start of its command's first action, or ``done_s`` if the command ends a fault.
+    """When the event began, or 0 if it has not occurred yet.
 
-    It is 0 until the event has occurred.
+    That is normally when its command started its first action. For a command that removes a fault, it is when the
+    command finished (``done_s``).
     """
     to_s: float | None = None
     """When the window ended, or None while it is still open."""
@@ -62,22 +63,27 @@ class EventWindow:
     """The nodes that the command acted upon."""
     due_s: float = 0
     done_s: float = 0
-    """``due_s`` is the time that the list names for the command, if any, and ``done_s`` is when it finished."""
+    """``due_s`` is the start time that the list of events prescribes for the command, if any. ``done_s`` is when it
+    finished.
+    """
     warnings: tuple[str, ...] = ()
     """Warnings on the parts of the command that could not be carried out in full."""
     floods: tuple[Tally, ...] = ()
     """For each flood (a source of extra load) that ran in this window, the counts of what it sent and achieved."""
     flood_trouble: str = ""
-    """Why the flood (extra load) that this event started was ineffective, or "".
+    """Why the extra load ("flood") that this event started had no real effect, or "".
 
-    It fails the test as ``error`` does, but the row still has results.
+    Like ``error``, it fails the test. Unlike with ``error``, the event still has results in the table.
     """
     lengthened_s: float = 0
     """By how much the window has grown because its disturbance went on. ``to_s`` includes this time."""
 
     @property
     def title(self) -> str:
-        """The command, followed by the affected nodes unless it names them all (it may name a role, such as leader)."""
+        """The event's title: its command, followed by the nodes that it affected, as in ``kill leader (n2)``.
+
+        The nodes are omitted if the command already names them all.
+        """
         is_named = set(self.nodes) <= set(self.command.replace(",", " ").replace("/", " ").split())
         return self.command if is_named else f"{self.command} ({node_names.listed(self.nodes, ', ')})"
 
@@ -120,14 +126,15 @@ class Cost:
     held: int = 0
     """The number of requests that the load generator delayed."""
     outside: Mapping[str, Cost] = field(default_factory=dict)
-    """The rows WARM_UP and REST, for requests outside all windows, if there are such requests.
+    """The extra table rows WARM_UP and REST, which count the requests outside all event windows, if there are any.
 
-    They have no event number, so they are stored in the row of the quiet (baseline) window.
+    These rows have no event number. So they are stored here, in the row of the quiet (baseline) window.
     """
     waiting_ms: Mapping[bool, float] = field(default_factory=dict)
-    """This window's longest wait that no request's latency includes, for writes (True) and for reads (False).
+    """The longest wait in this window that is not part of any request's latency. The key is True for writes, False for
+    reads.
 
-    Such a wait either never ended, or was a pause in a streamed response.
+    Such a wait is either a request that was never answered, or a pause in a streamed response.
     """
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)
     """The longest stall of each route."""
@@ -141,7 +148,7 @@ class Cost:
 
     @property
     def stalled(self) -> str:
-        """The name with the longest stall; "" if the requests have no names."""
+        """The name of the request that had the longest stall, or "" if the requests have no names."""
         return title_of(max(self.stalls_ms, key=self.stalls_ms.__getitem__, default=UNNAMED), self.stalls_ms)
 
     @property
@@ -192,9 +199,10 @@ def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Co
 
 
 def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost]:
-    """Return the table with the added rows WARM_UP and REST, for the requests that lie in no event's window.
+    """Return the table of events with the extra rows WARM_UP and REST, for the requests outside all windows.
 
-    Their stalls are cut off at the end of the test, since no success can follow a failure at its very end.
+    A stall normally lasts until the next success. In these rows it ends with the test at the latest. Otherwise a
+    failure just before the test's end would count as an endless stall.
     """
     if not rows or not (ordered := sorted(requests)):
         return [*rows]
@@ -233,10 +241,10 @@ def _cost(
 
 
 def recoveries(quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
-    """Return the ``Recovery`` detectors for one event window, based on the baseline row ``quiet``.
+    """Create the ``Recovery`` objects that detect when latency is normal again after one event.
 
-    The key None is for all requests. True and False are for the median latency of writes and of reads. A detector is
-    omitted if the baseline lacks the values for it.
+    ``quiet`` is the baseline row that defines normal. The result's key None is for all requests, True for the median
+    latency of writes, and False for that of reads. A key is omitted if the baseline has no values for it.
     """
     found: dict[Kind, recovery.Recovery] = {}
     if quiet is None:
@@ -250,7 +258,10 @@ def recoveries(quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
 
 
 def row_of(window: EventWindow, counts: WindowCounts, rate_per_s: float | None, *, is_quiet: bool) -> Cost:
-    """Return the row of a finished window. ``with_stalls`` completes it, since a stall can outlast its window."""
+    """Return the table row for a window that has ended, without its stalls.
+
+    ``with_stalls`` adds those later, because a stall can last beyond the end of its window.
+    """
     command_end_s = max(window.at_s, window.done_s)
     disturbances = counts.finish(command_end_s, window.to_s or math.inf) if counts.requests else {}
     recoveries_ms = {
@@ -364,7 +375,7 @@ def cut_off(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def wrapped(sentences: Iterable[str]) -> Iterator[str]:
-    """Yield the lines of these sentences in a terminal."""
+    """Wrap the sentences to the width of a terminal, and yield the resulting lines."""
     for sentence in sentences:
         yield from textwrap.wrap(clean(sentence), COLUMNS_MAX, subsequent_indent="  ")
 
@@ -400,8 +411,8 @@ def event_warnings(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a note if the load generator delayed some requests, and that delay was excluded from all rows of
-    the table.
+    """Yield a note if the load generator itself delayed some requests, and those delays could be excluded from every
+    row.
     """
     excused, overloaded = _generator_delays(rows)
     if excused and not overloaded:
@@ -419,9 +430,10 @@ def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def _generator_delays(rows: Sequence[Cost]) -> tuple[int, list[str]]:
-    """Return the number of requests whose delay by the load generator is excluded, and the names of the other rows.
+    """Summarise the delays that the load generator itself caused, as (number of requests, names of rows).
 
-    Those are the rows in which the generator delayed too many requests for the delay to be excluded.
+    The number counts the requests whose delay was excluded from the table of events. The names are those of the rows in
+    which so many requests were delayed that their delays could not be excluded.
     """
     excused = 0
     overloaded = []

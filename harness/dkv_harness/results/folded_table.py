@@ -1,10 +1,11 @@
 """``FoldedTable`` builds the table of events incrementally, so that a long test need not keep its requests. Pure.
 
-Its rows are those of ``event_costs.costs`` and ``with_outside``. Counts and stalls are the same, but percentiles are
-rounded, and the time slices for finding a recovery have other bounds.
+It has the same rows as ``event_costs.costs`` and ``with_outside`` compute from a complete log, with the same counts and
+stalls. Its percentiles are rounded. Its recovery times may differ slightly, because they are computed over different
+time slices.
 
-The requests in a row cannot be separated again. If a window's bounds change afterwards, or a request arrives for a
-finished row, that row is marked as incomplete.
+A request cannot be taken out of a row again. So a row is marked as incomplete if its window's bounds change later, or
+if a request arrives after the row was finished.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class FoldedTable:
                 self._check_bounds(window)
 
     def reset(self, at_s: float) -> None:
-        """Leave what ended before ``at_s`` out of the rows WARM_UP and REST."""
+        """Restart the rows WARM_UP and REST, so that they count only the requests that end after ``at_s``."""
         self._reset_s = at_s
         self._outside.clear()
 
@@ -121,10 +122,10 @@ class FoldedTable:
         return event_costs.with_stalls(cost, row.stalls)
 
     def latencies(self) -> Iterator[Alike]:
-        """Yield the latencies of all requests in a finished table, as groups of equal requests.
+        """Yield the latencies of all requests in a finished table, grouped by window, route and latency.
 
-        Exact start times are not kept. Each group is dated at the start of its window, or before all windows if it lies
-        in none.
+        The real start times are no longer known. So each group gets the start time of its window, or minus infinity if
+        it lies in no window.
         """
         for from_s, row in self._rows.items():
             for route, pairs in row.packed.items():
@@ -135,7 +136,10 @@ class FoldedTable:
                 yield from (Alike(-math.inf, route, took_s, count) for took_s, count in times.items())
 
     def period_at(self, at_s: float) -> tuple[EventWindow | None, float]:
-        """Return the window that contains a time, and its end. Between windows, return None and the next opening."""
+        """Return (the event window that contains ``at_s``, the end of that window).
+
+        If ``at_s`` lies in no window, return (None, the start of the next window).
+        """
         following = bisect_right(self._windows, at_s, key=attrgetter("from_s"))
         if following and at_s < (to_s := self._windows[following - 1].to_s or 0):
             return self._windows[following - 1], to_s
@@ -158,8 +162,9 @@ class FoldedTable:
         return self._rows[window.from_s]
 
     def _check_bounds(self, window: EventWindow) -> None:
-        """Mark a started window's row as incomplete, unless the requests that it has received match the window's
-        bounds.
+        """Mark the row of ``window`` as incomplete if it was built with other bounds than the window has now.
+
+        That happens if the window became known, or its end changed, after requests from that time were already added.
         """
         is_new = window.from_s not in self._rows
         row = self._row_of(window)

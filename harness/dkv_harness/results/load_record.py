@@ -1,6 +1,7 @@
-"""``LoadRecord`` has the load that a test was asked for, and the load that was observed. Pure.
+"""``LoadRecord`` holds the load that was requested for a test, and the load that was really generated. Pure.
 
-A kept run has it as the field ``load`` of ``result.json``. ``load.verdict.differences`` compares its two halves.
+A saved run stores it in the field ``load`` of ``result.json``. The module ``load.verdict.differences`` compares the
+requested with the generated load.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     users: int = 0
-    """The last number of users that Locust was told to start. Under a load shape it is the highest."""
+    """The number of users that Locust was most recently told to run. With a load shape, it is the highest
+    such number.
+    """
     spawn_rate_per_s: float | None = None
     run_time_s: float | None = None
     rate_per_s: float | None = None
@@ -66,7 +69,7 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     measured_s: float = 0.0
     """The measured time, including any part that a reset of the statistics dropped."""
     elapsed_s: float = 0.0
-    """The time that counted towards the run time. It is 0 if the test ended in its warm-up."""
+    """The time that counted towards ``--run-time``. It is 0 if the test ended during its warm-up."""
     idle_s: float = 0.0
     """How long before the end the last user stopped by itself."""
     ending: Ending = Ending.RUN_TIME
@@ -87,7 +90,9 @@ class Observed(msgspec.Struct, frozen=True, kw_only=True):
     has_read_values: bool = False
     kv_classes: tuple[str, ...] = ()
     other_classes: tuple[str, ...] = ()
-    """The user classes that are derived from ``KvUser``, and all others."""
+    """``kv_classes`` names the user classes that are derived from ``KvUser``, and ``other_classes`` names all
+    others.
+    """
     paced_classes: tuple[str, ...] = ()
     """The classes whose requests waited for dkv's schedule."""
     takes_workload: bool = True

@@ -25,10 +25,10 @@ CGROUP = "cgroup"
 FAULTS = "active_faults"
 """The field of a load test's manifest that lists the faults from before the test; None or absent if unknown."""
 DEFINITIONS = "definitions"
-"""The field of a manifest or an event's row that gives a version number for the definition of each result.
+"""A key in a manifest or an event's row. Its value maps the name of each result to the version of its definition.
 
-A result that is not listed has version 1. Increase a result's number when its meaning changes, since ``compare``
-compares only results with equal numbers.
+A result that is not listed has version 1. Increase a result's version when its meaning changes, because ``compare``
+compares two results only if their versions are equal.
 """
 LIMIT_GAP = 1.15
 """The search for the highest rate ends when the lowest failing rate is at most LIMIT_GAP times the highest passing one.
@@ -59,8 +59,9 @@ class Cell(msgspec.Struct, frozen=True, kw_only=True):
     operation: str
     target: str
     connections: int
-    """For an open loop, the number of connections. For a closed loop, the number of requests in flight; a system may
-    carry them on fewer connections if that suits it (see ``Sample.connections``).
+    """The number of connections for an open loop, or the number of requests in flight for a closed loop.
+
+    In a closed loop, a system's client may send those requests over fewer connections (see ``Sample.connections``).
     """
     level: str = ""
     value_bytes: int = 16
@@ -107,8 +108,9 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     connections: int = 0
     """The number of connections that carried the load; 0 means ``cell.connections``."""
     served: int | None = None
-    """The number of replies according to the servers' own counter, or None if the system has no such counter. It was
-    checked against the load generator's count.
+    """The number of replies according to the servers' own counter, or None if the system has no such counter.
+
+    The benchmark has checked this number against the load generator's count.
     """
 
     @property
@@ -132,9 +134,9 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The sample from which the ``Figure`` values of the load named ``load`` were computed.
+    """The raw ``Sample`` from which the ``Figure`` values of one workload (``load``) were computed.
 
-    It is kept only for the warnings, and appears in no table.
+    It is stored only so that warnings can be derived from it, and appears in no table.
     """
 
     load: str

@@ -1,8 +1,8 @@
 """Computes the percentiles and the mean of latencies, for every table, requirement and page of a load test. Pure.
 
-A request that failed or is still open has no latency. It has only a *wait*, which is a lower bound for its latency. A
-wait is included only if it is longer than the statistic. So a timeout makes a statistic worse, and a fast refusal never
-makes it better.
+A request that failed or is still unanswered has no latency. It has only a *wait*: the time that it took to fail, or
+that it has waited so far. A wait is a lower bound for the latency, so it is included only if it exceeds the percentile
+or mean being computed. As a result, a timeout makes the statistics worse, and a fast refusal never makes them better.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ Time = TypeVar("Time", int, float)
 
 
 def rank(count: int, per_cent: float) -> int:
-    """Return the nearest rank of a percentile among ``count`` values. The rounding undoes the error of floats."""
+    """Return the rank of a percentile among ``count`` sorted values, by the nearest-rank method.
+
+    The product is rounded to six decimals first, so that a floating-point error cannot raise the rank by one.
+    """
     return max(1, math.ceil(round(count * per_cent / 100, 6)))
 
 
@@ -36,7 +39,11 @@ def percentile(per_cent: float, answers: Mapping[Time, int], waits: Mapping[Time
 
 
 def mean(answers: Mapping[Time, int], waits: Mapping[Time, int]) -> float | None:
-    """Return the mean of the answers and of the waits above that mean; None if no request was answered."""
+    """Return the mean latency, or None if no request was answered.
+
+    ``answers`` maps each latency to its number of requests. ``waits`` does the same for the times of failed or
+    unanswered requests. Such a time is included only if it is above the mean.
+    """
     counted = sum(answers.values())
     if not counted:
         return None

@@ -35,7 +35,7 @@ class Point:
     x: float
     y: Spread
     is_doubtful: bool = False
-    """Whether a warning affects it. Its marker is then hollow."""
+    """Whether a warning makes this point unreliable. Such a point is drawn with a hollow marker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,10 @@ class Curves:
 
 @dataclass(frozen=True, slots=True)
 class Panels:
-    """Line charts side by side. Each is headed by its ``y_label``. They share a legend, and ``notes`` stand below."""
+    """Several line charts side by side, with one shared legend.
+
+    Each chart's ``y_label`` is its heading. ``notes`` are printed below the charts.
+    """
 
     stem: str
     title: str
@@ -140,14 +143,14 @@ HEAD_IN = 0.95
 FOOT_IN = 0.62
 LEGEND_COLUMNS = 5
 LEGEND_CHARACTERS_MAX = 100
-"""The width of a legend's row, in which each marker takes MARKER_CHARACTERS."""
+"""The width of one row of the legend, in characters. Each entry's marker counts as MARKER_CHARACTERS characters."""
 MARKER_CHARACTERS = 6
 LINE_IN = 0.24
 """The height of a row of the legend."""
 NOTE_LINE_IN = 0.19
 NOTE_CHARACTERS_MAX = 114
 PANEL_GAP = 0.09
-"""The share of the width between two panels, which holds the numbers of an axis."""
+"""The gap between two panels, as a fraction of the width. It leaves space for the tick labels of a y axis."""
 HEADROOM = 1.05
 """The factor by which an axis that starts at 0 extends beyond its highest value.
 
@@ -371,7 +374,7 @@ RATIO_TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10
 
 
 TICKS_WIDE = 20
-"""If an axis's maximum is more than TICKS_WIDE times its minimum, it has room only for the labels 1, 2, 5, 10, …"""
+"""If a logarithmic axis's maximum is more than this many times its minimum, only 1, 2, 5, 10, … get tick labels."""
 
 
 def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
@@ -444,9 +447,12 @@ def _dots(chart: Dots) -> Figure:
 
 
 def _numbers(axis: Any, log: bool, label: str) -> str:
-    """Set an axis's ticks (1, 2, 5, 10, … if ``log``) and label them compactly: 12k for 12000, 0.05 for 5·10⁻².
+    """Set an axis's ticks and give them compact labels, such as 12k for 12000. Return the text for the axis's title.
 
-    Return the axis's label. If it names the unit ms and the axis reaches a second, each tick gets its unit instead.
+    With ``log``, the ticks are 1, 2, 5, 10 and so on, and small values are written like 0.05, not 5·10⁻².
+
+    The returned title is normally ``label``. If ``label`` has the unit ms and the axis reaches one second, the unit is
+    removed from the title, and each tick shows its own unit.
     """
     from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
 

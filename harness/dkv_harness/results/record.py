@@ -1,7 +1,7 @@
-"""``Result`` is the one record of a load test, which a kept run has as ``result.json``. Pure.
+"""``Result`` holds all results of a load test. A saved run stores it as ``result.json``. Pure.
 
-The terminal, the report, ``measure`` and ``compare`` all take their numbers from it. It holds histograms and not
-percentiles, so that each of them can ask for any percentile and gets the same answer.
+The terminal output, the report, ``measure`` and ``compare`` all take their numbers from it. It stores histograms
+instead of percentiles, so that they can all compute any percentile and get the same value.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ class Caveat(msgspec.Struct, frozen=True):
 
 
 class FailureMessage(msgspec.Struct, frozen=True):
-    """The text of the first failure with a name and a code. It is masked, and cut to length."""
+    """The message of the first failed request with a given request name and failure code.
+
+    Secrets in it are masked, and a long message is truncated.
+    """
 
     name: str
     code: str
@@ -87,7 +90,10 @@ class SearchStep(msgspec.Struct, frozen=True):
 
 
 class Limit(msgspec.Struct, frozen=True):
-    """The highest throughput that met ``requirement``, or 0. ``limited_by`` reads like "the machine, whose …"."""
+    """The result of ``--dkv-find-limit``: the highest throughput that met ``requirement``, or 0 if none did.
+
+    ``limited_by`` describes the bottleneck, in a phrase such as "the machine, whose …".
+    """
 
     rate_per_s: float
     requirement: str
@@ -103,16 +109,18 @@ class TermResult(msgspec.Struct, frozen=True):
 
 
 class EventResult(msgspec.Struct, frozen=True):
-    """The impact of one listed event on the clients, or their results in the baseline before the events.
+    """The impact of one event of ``--dkv-events``, such as a fault, on the clients' requests.
 
-    An infinite time is stored as "never".
+    The same type holds the results of the baseline period before the events. An infinite time is stored as "never".
     """
 
     command: str
     stall_ms: float | Literal["never"] | None = None
     recovery_ms: float | Literal["never"] | None = None
     command_ms: float | None = None
-    """How long the command took, such as until a new node had caught up."""
+    """How long the event's command took. For adding a node, for example, that is the time until the node had
+    caught up.
+    """
     p50_ms: float | None = None
     p99_ms: float | None = None
     terms: dict[str, TermResult] = {}
@@ -125,7 +133,7 @@ class EventResult(msgspec.Struct, frozen=True):
         return {name: math.inf if value == "never" else value for name, value in self.stalls_ms.items()}
 
     def time_ms(self, name: str) -> float | None:
-        """Return one of the times as a number."""
+        """Return the time field ``name``, such as ``stall_ms``, as a number. "never" becomes infinity."""
         value = getattr(self, name)
         return math.inf if value == "never" else value
 
@@ -133,8 +141,8 @@ class EventResult(msgspec.Struct, frozen=True):
 class Result(msgspec.Struct, frozen=True, kw_only=True):
     """All results of one load test.
 
-    After a search for the limit, the requests are those of the highest rate that met the requirement. The profile and
-    the diagnosis are those of the lowest rate that missed it, since they explain the limit.
+    With ``--dkv-find-limit``, the request statistics come from the highest rate that met the requirement. The resource
+    profile and the diagnosis come from the lowest rate that failed, because that rate shows the bottleneck.
     """
 
     duration_s: float
@@ -151,7 +159,11 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """
     stall_ms: float | None = None
     is_stall_endless: bool = False
-    """``stall_ms`` is the longest stall of any event, or None. JSON has no infinity, so an endless one has a flag."""
+    """Whether the longest stall of any event never ended.
+
+    The stall's length is normally in ``stall_ms``, which is None if there is none. This flag is needed because JSON
+    cannot store infinity.
+    """
     limit: Limit | None = None
     profile: Profile = Profile()
     diagnosis: Diagnosis = Diagnosis()
@@ -159,7 +171,10 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     held: bool = True
     missed: tuple[str, ...] = ()
     stored_keys: int | None = None
-    """The number of all keys in the store when the load began. It is counted for ``--dkv-keys`` and a preload."""
+    """The total number of keys in the store when the load began.
+
+    They are counted only if ``--dkv-keys`` was given or keys were preloaded.
+    """
     events: tuple[EventResult, ...] = ()
     load: LoadRecord | None = None
     """The load that was asked for and observed. Runs of 0.15 and earlier have none."""
@@ -174,7 +189,10 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The reasons in ``missed`` that are a broken guarantee, or a history that is not linearizable."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
-        """Return all requests of the last step at this rate, or of the whole test if it was no search."""
+        """Return the statistics of all requests in the last ``--dkv-find-limit`` step that ran at ``offered_per_s``.
+
+        For a test without such a search, return those of the whole test.
+        """
         steps = self.limit.steps if self.limit else ()
         return next((step.requests for step in reversed(steps) if step.offered_per_s == offered_per_s), self.all)
 

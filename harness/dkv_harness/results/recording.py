@@ -49,7 +49,7 @@ SOURCES = "figure-samples.jsonl"
 EVENT_ROWS = "event-rows.jsonl"
 RESULT = "result.json"
 STEPS = "steps.jsonl"
-"""The steps of a search, each written when it ends."""
+"""The file that lists the steps of ``--dkv-find-limit``. Each step is appended when it ends."""
 
 Line = TypeVar("Line")
 
@@ -123,7 +123,9 @@ def add_step(run_directory: Path, step: SearchStep) -> None:
 
 
 class NewSteps:
-    """Reads the steps of a running search, each once."""
+    """Reads the steps that a running ``--dkv-find-limit`` search appends to its file, and returns each step
+    only once.
+    """
 
     def __init__(self, run_directory: Path) -> None:
         self._path = run_directory / STEPS
@@ -166,12 +168,13 @@ NODES = "nodes"
 class RunFiles:
     """Writes a run's files while it is in progress, so that the measurements survive however the run ends.
 
-    ``manifest`` describes this part of the run, and ``note`` and ``add`` extend it. ``earlier`` is the run in ``path``
-    that this part continues. If it is None, ``path`` must not hold a run yet. ``taken`` lists the rounds for which
-    ``earlier`` already has samples, and ``taken_events`` those for which it has events.
+    A run has several parts if ``bench --into`` has continued it. ``manifest`` describes the current part, and the
+    methods ``note`` and ``add`` extend it. ``earlier`` is the existing run in ``path`` that is being continued. If it
+    is None, ``path`` must not hold a run yet. ``taken`` lists the rounds for which ``earlier`` already has samples, and
+    ``taken_events`` those for which it has events.
 
-    The round numbers of ``Figure`` records continue after those of ``earlier``. Records with the same round number are
-    compared with each other, so they must come from the same part.
+    New ``Figure`` records get higher round numbers than those in ``earlier``. The reason is that figures with the same
+    round number are compared with each other, so they must come from the same part.
     """
 
     def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
@@ -232,7 +235,10 @@ class RunFiles:
         self._save()
 
     def describe(self, contender: str, configuration: Mapping[str, Any]) -> None:
-        """Record a cluster's version, durability settings and node commands. A later call for it replaces them."""
+        """Record the version, durability settings and node commands of the system ``contender`` in the manifest.
+
+        A later call for the same system replaces them.
+        """
         self._manifest.setdefault("versions", {})[contender.partition(",")[0]] = configuration["version"]
         self._manifest.setdefault("configurations", {})[contender] = configuration
         self._save()

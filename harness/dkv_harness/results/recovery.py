@@ -1,16 +1,16 @@
-"""The definition of a disturbance, whose end is an event's recovery. Pure.
+"""Defines how long latency was abnormal after a test event (the *disturbance*), and so the recovery time. Pure.
 
-A request is *late* if it failed, or took over twice as long as is normal. Some requests are late without any event, so
-latency is normal while at most a given share of them is. If the quiet window had no failure, none is normal. An
-*episode* is an unbroken time in which latency is not normal.
+A request is *late* if it failed, or took more than twice the normal time. A few requests are late even without an
+event, so latency counts as normal while at most a given fraction of them is late. If the baseline (quiet) window had no
+failed request, any failure is abnormal. An *episode* is a continuous period of abnormal latency.
 
-Any program on a shared machine pauses now and then. So once the command has ended and latency has then been normal for
-SETTLED_S, a short episode is a *pause*, and no part of the disturbance. For example, for a command from 0 to 4 s:
+Any program on a shared machine pauses now and then. So a short episode is ignored as a *pause* if the event's command
+has ended and latency has since been normal for SETTLED_S. For example, suppose that a command runs from 0 to 4 s:
 
-    episode         counts
-    3.0 to 3.4 s    yes, since the command still ran
-    5.0 to 5.2 s    yes, since only 1 s was normal after the command
-    7.5 to 7.8 s    no, so the recovery is 5.2 s. With failures, or if it lasted until 8.6 s, it would count
+- An episode from 3.0 to 3.4 s counts, because the command was still running.
+- An episode from 5.0 to 5.2 s counts, because latency was normal for only 1 s after the command.
+- An episode from 7.5 to 7.8 s is ignored, so the recovery time is 5.2 s. It would count if it had failures, or if it
+  lasted until 8.6 s.
 """
 
 from __future__ import annotations
@@ -33,13 +33,19 @@ PARTS = 7
 A pause that lasts a quarter of the window affects fewer than half of the parts, and so does not move their median.
 """
 SLICE_S = 0.25
-"""The share of late requests is judged in slices of this length, which are counted back from the last request."""
-END_S = 1.0
-"""Latency counts as never recovered if it is abnormal both in a window's last slice and over its last END_S seconds."""
-SETTLED_S = 2.0
-"""After latency has been normal for this long since an event's command, short slow periods are no longer its effect.
+"""The length of the time slices in which the fraction of slow or failed requests is evaluated.
 
-It is longer than an election timeout, so that an event's delayed effect still counts.
+The slices are aligned so that the last one ends at the last request.
+"""
+END_S = 1.0
+"""The length of the final period of an event's window that decides whether latency has recovered.
+
+The event counts as never recovered if latency is abnormal both over this period and in the window's last time slice.
+"""
+SETTLED_S = 2.0
+"""How long latency must be normal after an event's command before short slow periods are no longer blamed on the event.
+
+It is longer than an election timeout, so that a delayed effect of the event still counts.
 """
 PAUSE_S_MAX = 1.0
 
@@ -53,7 +59,9 @@ class Normal(NamedTuple):
     all_s: float
     by_route_s: Mapping[Route, float]
     allows_a_failure: bool = True
-    """Whether a single failure may be ignored as chance. That is so if the quiet (baseline) window had failures too."""
+    """Whether a single failed request may be ignored as chance. It is true if the baseline (quiet) window had failures
+    too.
+    """
 
     def limit_s(self, request: Request) -> float:
         """Return the latency beyond which this request is late."""
@@ -72,9 +80,9 @@ class Disturbance(NamedTuple):
 
 
 def normal_of(quiet: Sequence[Request], *, had_failures: bool) -> Normal | None:
-    """Return the normal latency, given the latest requests of the quiet (baseline) window in order.
+    """Compute the normal latency from ``quiet``, or return None if none of those requests succeeded.
 
-    Return None if none of them succeeded.
+    ``quiet`` has the last requests of the baseline window before the events, in order.
     """
     times_s = []
     by_route = defaultdict[Route, list[float]](list)
@@ -110,14 +118,16 @@ class Recovery:
         self._episodes: list[Disturbance] = []
         """The periods of abnormal latency found so far.
 
-        The last one may still grow. It ends at the first normal time slice after its own requests have ended.
+        The last period may still grow. It is closed by the first time slice with normal latency that comes after all of
+        the period's requests have ended.
         """
         self._was_disturbed = False
 
     def add(self, own: Sequence[Request], until_s: float) -> None:
-        """Evaluate the requests that began up to ``until_s``.
+        """Evaluate the requests in ``own`` that began up to ``until_s``.
 
-        The later requests in ``own`` serve only as context, and must be passed again in the next call.
+        Later requests in ``own`` are used only to judge the earlier ones. The caller must pass them again in the next
+        call.
         """
         lateness = _Lateness(own, self._normal, self._share, until_s)
         for places in lateness.slices:
@@ -144,8 +154,10 @@ class Recovery:
         self._was_disturbed = bool(waits)
 
     def _without_pauses(self, command_end_s: float) -> Iterator[Disturbance]:
-        """Yield the periods of abnormal latency that the event caused, skipping short pauses after latency
-        has settled.
+        """Yield the periods of abnormal latency that are attributed to the event.
+
+        A short period is skipped as unrelated if latency had been normal for SETTLED_S before it, counted from the end
+        of the event's command.
         """
         failures_max = 1 if self._normal.allows_a_failure else 0
         normal_from_s = command_end_s
@@ -195,11 +207,15 @@ class _Lateness:
         return bool(self.disturbed(self.slices[-1])) and (is_tail_late or do_failures_last)
 
     def disturbed(self, places: range) -> list[Request]:
-        """Return the late requests of a time slice, unless their lateness may be chance.
+        """Return the requests of one time slice that were slow or failed ("late"), unless that may be chance.
 
-        A single late request counts as chance, with three exceptions. It counts if the previous or next request of its
-        route is late too, since a rare route has that request in another slice. It counts if it hangs, since its user
-        then sends no second one. And a failure counts if the quiet (baseline) window had none.
+        ``places`` has the indexes of the slice's requests. A single late request is ignored as chance, except in these
+        cases:
+
+        - The previous or next request of the same route is late too. For a rare route, that request is in another
+          slice.
+        - The request hangs. Its user then cannot send a second late request.
+        - The request failed, and the baseline (quiet) window had no failures.
         """
         late = [place for place in places if self._is_late[place]]
         is_disturbed = self._are_many(places) and (len(late) > 1 or late[0] in self._in_a_row)
@@ -213,7 +229,8 @@ class _Lateness:
     def _hangs(self, place: int) -> bool:
         """Whether the request at index ``place`` hangs.
 
-        It does if it exceeded its latency limit by more than SLICE_S, and too few requests were normal while it waited.
+        Two conditions must hold. Its latency exceeds the limit for normal requests by more than SLICE_S. And too many
+        of the requests that began while it waited were slow or failed too.
         """
         request = self._own[place]
         meanwhile = range(place, bisect_left(self._begins_s, request.ended_s))

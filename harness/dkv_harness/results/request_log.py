@@ -14,7 +14,9 @@ UNNAMED: Route = ("", "")
 
 
 def title_of(route: Route, routes: Iterable[Route]) -> str:
-    """Return a route's name, after its method if another of ``routes`` has the same name."""
+    """Return the display name of ``route``: its name, prefixed with its method if another of ``routes`` has the same
+    name.
+    """
     name, method = route
     is_ambiguous = any(other[0] == name and other != route for other in routes)
     return f"{method} {name}" if is_ambiguous else name
@@ -32,7 +34,7 @@ class Request(NamedTuple):
     under test.
     """
     is_open: bool = False
-    """Whether it had not ended when the test did. ``took_s`` is then its age."""
+    """Whether the request was still unanswered when the test ended. ``took_s`` is then how long it had waited."""
     route: Route = UNNAMED
 
     @property
@@ -45,7 +47,7 @@ class Request(NamedTuple):
 
 
 class Alike(NamedTuple):
-    """A ``number`` of requests of one route that took equally long, and were due in the same window."""
+    """A group of ``number`` requests with the same route and latency, which were all due in the same event window."""
 
     began_s: float
     route: Route
@@ -65,7 +67,7 @@ class RequestLog:
         self._codes: list[str] = []
         self._routes: list[Route] = []
         self._shared: dict[Route, Route] = {}
-        """One object for each route, to which all its requests refer."""
+        """Interns the route tuples, so that all requests of one route share a single tuple."""
 
     def __len__(self) -> int:
         return len(self._codes)

@@ -27,14 +27,15 @@ from typing import Generic, TypeVar
 from dkv_harness.results.request_log import Request, Route
 
 RARE_S = 0.5
-"""Requests count as rare if their mean interval is longer than this, which is half of a typical limit on stalls.
+"""A kind of request counts as rare if the mean interval between two such requests is longer than this.
 
-The time until the next request then says more about the users than about the system.
+The value is half of a typical required limit on stalls. For rare requests, the time until the next success mostly
+reflects when users send, and not how long the system was down.
 """
 
 
 Owner = TypeVar("Owner")
-"""What a stall is reported for, such as a row of the table of events."""
+"""The object to which the caller attributes a stall, such as a row of the table of events."""
 
 
 def stalls_s(ordered: Sequence[Request]) -> list[float]:
@@ -53,7 +54,7 @@ def stalls_s(ordered: Sequence[Request]) -> list[float]:
 
 @dataclass(slots=True)
 class _Outage(Generic[Owner]):
-    """Failures with no success between them, among the requests of one group."""
+    """A series of failed requests with no success between them, within one route or among all reads or all writes."""
 
     began_s: float
     was_rare_on_average: bool
@@ -61,19 +62,23 @@ class _Outage(Generic[Owner]):
     count: int = 0
     failed_until_s: float = -math.inf
     first_failures: dict[tuple[Owner, Route], Request] = field(default_factory=dict)
-    """The first failure of each owner (such as a table row) and route.
+    """The first failed request of this outage for each (owner, route). An owner is, for example, a row of the table of
+    events.
 
-    Their later failures in the same outage have shorter stalls, and so need not be kept.
+    Later failures need not be stored. Their stalls end at the same time as that of the first, and so are shorter.
     """
     success: Request | None = None
-    """Of the later successes, the first to end."""
+    """The success that ends this outage: of the successful requests that began after the failures, the one that ended
+    first.
+    """
 
     @property
     def is_rare(self) -> bool:
         """Whether the failed requests are of a kind that is rarely sent.
 
-        The average interval is misleading after a burst, such as the logins at the start. So a single failure after a
-        pause also counts as rare.
+        That is so if their mean interval is long, or if a single request failed after a long time without any. The
+        second rule is needed because an earlier burst, such as the logins at the start, makes the mean interval
+        misleadingly short.
         """
         return self.was_rare_on_average or (self.count == 1 and self.follows_pause)
 
@@ -90,16 +95,18 @@ class _Group(Generic[Owner]):
     count: int = 0
     last_ended_s: float = -math.inf
     outages: deque[_Outage[Owner]] = field(default_factory=deque)
-    """The outages whose end a later request may still move earlier. Their ``served_s`` values are in
-    ascending order.
+    """The outages whose end is not final yet, in ascending order of their current end (``served_s``).
+
+    A request that is added later may turn out to have succeeded sooner, which would shorten them.
     """
 
 
 class Outages(Generic[Owner]):
-    """Finds the outages (failures with no success between them) among requests, without storing the requests.
+    """Finds the outages (series of failures with no success between them) among requests, without storing the requests.
 
-    Requests must be added in the order of their scheduled start. ``prolong`` is called with a failure's owner, that
-    failure, and the time until which its stall lasted.
+    Requests must be added in the order of their scheduled start, each with an *owner* such as a row of the table of
+    events. For each outage, the callback ``prolong`` gets the owner, the failed request, and the time at which that
+    request's stall ended.
     """
 
     def __init__(self, prolong: Callable[[Owner, Request, float], None]) -> None:
@@ -159,10 +166,10 @@ class Outages(Generic[Owner]):
             self._prolong(owner, failure, until_s)
 
     def _end_of_rare_s(self, outage: _Outage[Owner]) -> float:
-        """Return when the outage of a rarely used route ended.
+        """Return the end time of an outage of a rarely used route.
 
-        If the route was then unused for longer than the failures had lasted, the outage ends with the last failure.
-        Otherwise it ends with the next success.
+        An outage normally ends with the next success. But if the idle time after the last failure was longer than the
+        failures had lasted, it ends with the last failure.
         """
         failed_s = outage.failed_until_s - outage.began_s
         next_use_s = outage.success.began_s if outage.success else self.ended_s

@@ -17,7 +17,11 @@ NAME_CHARACTERS_MAX = 20
 
 
 def are_worth_showing(names: Collection[str]) -> bool:
-    """Whether results by name add anything. Those of dkv's key-value users are shown as reads and writes."""
+    """Whether a breakdown by request name is useful for these ``names``.
+
+    It is not if there is only one name. Nor is it if all names belong to dkv's key-value users, whose results are
+    already shown as reads and writes.
+    """
     return len(names) > 1 and not all(name.rpartition(" ")[2].startswith("kv:") for name in names)
 
 

@@ -20,7 +20,7 @@ from dkv_harness.results import percentiles
 from dkv_harness.results.measurements import Cell, Figure, Sample
 
 ROUNDS_WANTED = 5
-"""A summary of fewer rounds than this has a caveat about their number."""
+"""A summary that is based on fewer rounds than this includes a warning that the rounds are few."""
 
 ROUNDS_MIN = 3
 """The minimum number of rounds that is needed to compare two runs.
@@ -180,10 +180,10 @@ Item = TypeVar("Item")
 
 LEVEL = 0.95
 RESAMPLES = 2_000
-"""The number of bootstrap resamples.
+"""The number of bootstrap resamples for a confidence interval.
 
-Each 2.5 % tail then has 50 resamples. So an interval's ends vary between random seeds by less than the gap between two
-rounds' values.
+With this many, each 2.5 % tail has 50 resamples. Changing the random seed then moves an interval's ends by less than
+the gap between the values of two rounds.
 """
 
 
@@ -269,9 +269,10 @@ def of_ratio_of_medians(
 def of_ratio_of_wholes(
     numerators: Sequence[Item], denominators: Sequence[Item], of: Callable[[Sequence[Item]], float], rng: Random
 ) -> Interval:
-    """Return a confidence interval for ``of(numerators) / of(denominators)``, where ``of`` evaluates a whole test.
+    """Return a bootstrap confidence interval for ``of(numerators) / of(denominators)``.
 
-    It uses a quarter of RESAMPLES, because each resample has to compute ``of`` again.
+    ``of`` computes one statistic from all items of a test. Only a quarter of RESAMPLES is used, because ``of`` must be
+    computed again for each resample.
     """
     level = min(LEVEL, confidence_max(min(len(numerators), len(denominators))))
     return _bootstrap(

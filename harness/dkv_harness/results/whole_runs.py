@@ -1,11 +1,11 @@
 """Statistics that ``compare`` computes over all requests together, and not round by round. No I/O.
 
-They are the fraction of failed requests, and a Locust load test's throughput and percentiles. The samples of a load
-test are consecutive time intervals (*stretches*) of that one test. So their median would hide an outage that covers
-fewer than half of them.
+They are the fraction of failed requests, and a Locust load test's throughput and percentiles. A load test's samples are
+consecutive time intervals (*stretches*) of the same test. The median of these samples is not used, because it would
+hide an outage that covers fewer than half of them.
 
-The values come from the tests' result records, and the stretches are used only to estimate the noise. Runs from before
-0.13 have no record, so their values are computed from the stretches too.
+The values come from the totals that each test has recorded, and the stretches serve only to estimate the noise. Runs
+from before 0.13 recorded no totals, so their values are computed from the stretches too.
 """
 
 from __future__ import annotations
@@ -24,24 +24,28 @@ from dkv_harness.results.measurements import Sample
 from dkv_harness.results.record import Affects, Requests, Result
 
 PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
-"""Maps each compared latency percentile to the difference in ms that is ignored.
+"""The latency percentiles that are compared, each with the largest difference in ms that is ignored.
 
 A single short pause of the machine can move the percentile by that much.
 """
 LATENCY_FACTOR = 1.5
 """The factor by which two load tests' latencies must differ to count as different.
 
-A confidence interval alone is not enough. The time intervals of one test share its leader, connections and memory, so
-they vary less than two identical tests do.
+A confidence interval alone is not enough, because it is estimated from the time intervals within one test. Those share
+a leader, connections and memory, so they vary less than two identical tests do.
 """
 TAIL_FACTOR = 2.0
-"""A test's percentile is worse if it exceeds this multiple of the other test's value in its worst time interval.
+"""The factor by which a load test's latency percentile must exceed another test's to count as worse on its own.
 
-This catches a single stall, which a bootstrap misses because a third of its resamples omit it. Identical tests differ
-by less than this factor.
+The first test's overall percentile is compared with the other test's percentile in its worst time interval. This rule
+catches a single stall. A bootstrap confidence interval misses such a stall, because a third of the resamples omit it.
+Identical tests differ by less than this factor.
 """
 NAME_REQUESTS_MIN = 50
-"""The minimum number of requests for a request name to be judged: five in each of a test's time intervals."""
+"""The minimum number of requests with one name for that name to be compared separately.
+
+This amounts to five requests in each of a load test's time intervals.
+"""
 NAME_STRETCHES_MIN = 5
 """The fewest stretches in which a name must occur, unless the test has fewer. The requests of a burst, such as a
 fleet's deploy, are all slow or all fast, so three bursts would look like hundreds of measurements that agree.
@@ -49,11 +53,10 @@ fleet's deploy, are all slow or all fast, so three bursts would look like hundre
 FAILURES_FACTOR = 2.0
 FAILURES_POINTS = 0.05
 FAILURES_SIGMAS = 3.0
-"""The thresholds at which one fraction of failed requests counts as clearly greater than another.
+"""One failure rate is clearly greater than another only if it exceeds it by this many standard errors.
 
-It must exceed the other by FAILURES_SIGMAS standard errors. It must also be FAILURES_FACTOR times the other, or
-FAILURES_POINTS above it. The second condition is needed because failures come in bursts: the same kill may fail 15
-requests in one run and 25 in the next.
+In addition, it must be either FAILURES_FACTOR times the other rate, or FAILURES_POINTS above it. This second condition
+is needed because failures come in bursts: the same kill of a node may fail 15 requests in one run and 25 in the next.
 """
 
 
@@ -119,9 +122,10 @@ def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """The results of one of the two compared runs, for all its requests or for those of one name.
+    """The results of one of the two compared runs, for all its requests or for the requests with one name.
 
-    ``stretches`` has them by time interval. ``recorded`` has these requests' part of each result record of the run.
+    ``stretches`` has the results by time interval. ``recorded`` has the totals for these requests, one for each load
+    test in the run.
     """
 
     stretches: Sequence[Stretch]
@@ -132,7 +136,8 @@ class Side:
 def of_all(samples: Sequence[Sample], results: Sequence[Result]) -> Side:
     """Return the results of all requests of one workload.
 
-    A result record has the latencies of failed requests. Without a record, failed requests rank as the slowest.
+    If the run has recorded totals (``results``), failed requests count with their measured latencies. Otherwise their
+    latencies are unknown, and they count as the slowest requests.
     """
     recorded = [result.at_rate(samples[0].cell.offered_per_s) for result in results]
     stretches = []
@@ -155,9 +160,9 @@ def recorded_failures(recorded: Sequence[Requests]) -> Failures:
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """A quantity to compare: the throughput of a whole test, or a percentile of its latency.
+    """A quantity on which two load tests are compared: the overall throughput, or a latency percentile.
 
-    ``factor`` is the threshold that ``is_beyond`` uses.
+    ``factor`` is how many times worse a test must be for ``is_beyond`` to be true.
     """
 
     factor: float
@@ -184,13 +189,13 @@ class Measure:
         return median([ms for ms in times_ms if ms is not None] or [math.inf])
 
     def are_apart(self, a: Side, b: Side) -> bool:
-        """Whether one run's value is greater in each of its time intervals than the other run's is in any."""
+        """Whether the two runs' values, taken per time interval, lie in ranges that do not overlap."""
         of_a = [self.of([each]) for each in a.stretches]
         of_b = [self.of([each]) for each in b.stretches]
         return min(of_a) > max(of_b) or min(of_b) > max(of_a)
 
     def is_beyond(self, one: Side, other: Side) -> bool:
-        """Whether the run ``one`` as a whole is worse by ``factor`` than ``other``, even in the worst interval of
+        """Whether the overall value of the run ``one`` is ``factor`` times worse than the worst time interval of
         ``other``.
         """
         whole = self.value(one)
@@ -199,13 +204,13 @@ class Measure:
 
 
 def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50], factor: float = LATENCY_FACTOR) -> bool:
-    """Whether two latencies differ by more than two identical tests normally do."""
+    """Whether two latencies differ by more than the normal variation between two identical load tests."""
     less, more = sorted((a_ms, b_ms))
     return more > max(factor * less, less + margin_ms)
 
 
 def latency_measures(a: Side, b: Side) -> Iterator[Measure]:
-    """Yield each percentile that has TAIL_COUNT_MIN requests above it in both tests."""
+    """Yield the latency percentiles that can be compared: those with TAIL_COUNT_MIN slower requests in both tests."""
     for per_cent in PERCENTILES:
         if round(min(a.failures.ended, b.failures.ended) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:
             yield Measure(TAIL_FACTOR, per_cent)

@@ -1,7 +1,8 @@
 """``WindowCounts`` aggregates the requests of one row of the table of events, in bounded memory. Pure.
 
-A row normally excludes the delays that the load generator itself caused. Whether that is allowed is known only at the
-end of the window. So latencies and stalls are counted twice: *gross* with those delays, and *net* without them.
+A row normally excludes the delays that the load generator itself caused. That is not done if the generator delayed too
+many requests, which is known only at the end of the window. So latencies and stalls are counted twice: *gross* with
+those delays, and *net* without them.
 """
 
 from __future__ import annotations
@@ -37,7 +38,11 @@ Kind = bool | None
 
 @dataclass(slots=True)
 class Times:
-    """The latencies of some requests. ``answers`` and ``waits`` are as in ``percentiles``."""
+    """The latencies of a group of requests.
+
+    ``answers`` counts the successful requests by latency. ``waits`` counts the failed and unanswered requests by how
+    long they waited.
+    """
 
     requests: int = 0
     slow: int = 0
@@ -45,7 +50,7 @@ class Times:
     answers: Counter[float] = field(default_factory=Counter)
     waits: Counter[float] = field(default_factory=Counter)
     hung_s: float = 0.0
-    """How long the oldest of the requests that failed by getting no answer had waited."""
+    """The longest wait among the requests that count as failed because they were never answered."""
 
     @classmethod
     def of(cls, requests: Sequence[Request], rounded_s: Callable[[float], float] = float) -> Times:
@@ -127,8 +132,9 @@ class WindowCounts:
         return together
 
     def latest(self, kind: Kind) -> list[Request]:
-        """Return the most recent requests of ``kind``: those of the last added part, after up to LATEST_REQUESTS
-        earlier ones.
+        """Return the most recent requests of ``kind``.
+
+        They are taken from the batch that was added last, and from up to LATEST_REQUESTS requests before it.
         """
         return self._as_counted(self._latest, kind)
 
@@ -150,10 +156,11 @@ class WindowCounts:
         return _net(own) if self._is_net else own
 
     def _drop_earlier_parts(self) -> None:
-        """Free memory: drop the old requests of earlier parts, after passing them to the ``Recovery`` detectors.
+        """Free memory by dropping old requests, after passing them to the ``Recovery`` objects that compute recovery
+        times.
 
-        The requests of the last END_S are held back, since they decide whether latency has recovered if the window ends
-        now.
+        The requests of the last END_S seconds are not passed on yet. If the window ends now, they are needed to decide
+        whether latency has recovered.
         """
         del self._latest[:-LATEST_REQUESTS]
         unjudged = self._unjudged

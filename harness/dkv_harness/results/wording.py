@@ -136,15 +136,18 @@ def pressure(cell: Cell) -> str:
 OURS = "dkv"
 ASYNC_CLIENT = "dkv AsyncClient"
 CLIENT = "dkv Client"
-"""The system names for dkv when it is accessed through its own client libraries, in ``--matrix events``.
+"""The system names under which ``bench --matrix events`` reports dkv when it is used through its own Python clients.
 
-In that matrix, OURS means dkv accessed with the retry policy that all systems share (``bench.events.policy``).
+In that benchmark, the name OURS stands for dkv with the generic retry policy that all systems get
+(``bench.events.policy``).
 """
 ETCD_GRPC = "etcd-grpc"
 """etcd reached by gRPC."""
 ETCD_JSON = "etcd"
-"""etcd reached by its JSON gateway. Plain "etcd" means the gateway in every stored run, so that ``compare`` never
-compares gateway results with gRPC results.
+"""The system name for etcd when it is accessed through its JSON gateway.
+
+The plain name "etcd" has this meaning in all saved runs. It must keep it, so that ``compare`` never compares gateway
+results with gRPC results.
 """
 BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
     "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"
@@ -182,7 +185,10 @@ SHARDING_STYLES: dict[str, Style] = {
     ONE_GROUP: Style(ONE_GROUP, "#0072b2", "#58b0ea", "s"),
     BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
 }
-"""The styles of ``--matrix shards``. They share no plot with SYSTEMS, so they reuse those colours."""
+"""The plot styles of the cluster layouts in ``--matrix shards``.
+
+They reuse the colours of SYSTEMS, because the two never appear in the same plot.
+"""
 ALL, READS, WRITES = "all requests", "reads", "writes"
 KIND_STYLES: dict[str, Style] = {
     ALL: Style(ALL, "#4d4d4d", "#c9c9c9", "D"),

@@ -28,8 +28,8 @@ def steady_s() -> float:
 class AwakeClock:
     """A thread-safe monotonic clock in seconds, which advances by at most GAP_S between two readings.
 
-    ``lost_s`` is the time that was left out since ``beat`` was started. Before ``beat`` runs it means nothing, because
-    a gap may only show that the clock was not read.
+    ``lost_s`` is the total time that this rule has skipped, which is the time for which the process was suspended. It
+    is valid only while ``beat`` is running. Without ``beat``, a long gap may just mean that nobody read the clock.
     """
 
     def __init__(self, clock: Callable[[], float] = steady_s) -> None:
@@ -60,7 +60,11 @@ class AwakeClock:
 
 
 class AwakeDeadline:
-    """A deadline by an ``AwakeClock``, ``seconds`` from now. It must be polled at least every GAP_S."""
+    """A deadline that expires after ``seconds`` on an ``AwakeClock``, so time in which the process is suspended does
+    not count.
+
+    It must be polled at least every GAP_S, because a longer gap is taken for a suspension.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._clock = AwakeClock()

@@ -87,10 +87,10 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def parent_death_signal() -> Callable[[], bool] | None:
-    """Return a function by which a child process asks to be killed when the thread that forked it ends.
+    """Return a function that a child process calls so that it is killed when the thread that forked it ends.
 
-    Returns None if the system cannot do that. The function returns whether it worked. It imports nothing, so it may be
-    called between fork and exec.
+    Return None if the operating system does not support that. The returned function reports whether it succeeded. It
+    imports nothing, so it is safe to call between fork and exec.
     """
     prctl = libc_function("prctl")
     kill = int(signal.SIGKILL)

@@ -43,16 +43,18 @@ _hidden: dict[str, re.Pattern[str]] = {}
 
 
 def hide(secret: str) -> None:
-    """Have ``masked`` replace this value from now on, also as a URL, JSON or ``repr`` would spell it."""
+    """Register a secret, so that ``masked`` replaces it from now on. Its URL, JSON and ``repr`` escapings are replaced
+    too.
+    """
     for form in {secret, unquote(secret)} - {"", MASK}:
         spelled = "".join(map(_spellings, form))
         _hidden[form] = re.compile(rf"(?<![\w.]){spelled}(?!\w)" if len(form) < SHORT_CHARACTERS else spelled)
 
 
 def _spellings(character: str) -> str:
-    """Return a regular expression that matches a character and all its escaped forms.
+    """Return a regular expression that matches ``character`` either literally or in any escaped form.
 
-    Both are needed because libraries differ in which characters they escape.
+    Each character of a secret needs all alternatives, because libraries differ in which characters they escape.
     """
     if character.isascii() and character.isalnum():
         return character

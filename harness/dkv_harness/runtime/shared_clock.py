@@ -1,8 +1,10 @@
-"""``CLOCK`` gives the times that a load test's processes exchange, in seconds since 1970.
+"""``CLOCK`` provides the timestamps that a load test's processes exchange, in seconds since 1970.
 
-It is the wall clock until ``pin`` is called. From then on it advances with the monotonic clock, so that neither a jump
-of the wall clock nor a suspend changes a duration. The processes of one machine share the monotonic clock. So times
-convert exactly between those processes, by the difference of their ``origin_s``.
+It follows the wall clock until ``pin`` is called. After that it advances with the monotonic clock, so that neither a
+jump of the wall clock nor a suspend distorts a duration.
+
+``origin_s`` is the offset of ``CLOCK`` from the monotonic clock. All processes on one machine share the monotonic
+clock. So a timestamp can be converted exactly between two of them, by adding the difference of their offsets.
 """
 
 from __future__ import annotations
@@ -50,5 +52,7 @@ def wall_origin_s() -> float:
 
 
 def asleep_s() -> float:
-    """Return a counter of the time for which this machine was suspended."""
+    """Return the total time for which this machine has been suspended. Only differences between two readings are
+    meaningful.
+    """
     return boot_time() - time.monotonic()

@@ -1,8 +1,8 @@
 """Makes SIGTERM and SIGHUP end a command as Ctrl-C does: with a KeyboardInterrupt, after an orderly shutdown.
 
-A handler must not raise while an event loop runs, because the loop would log the exception as that of a callback and go
-on. So the handler cancels the loop's main task, and ``run`` raises afterwards. asyncio does the same for Ctrl-C, but
-not in a shell's background job, where SIGINT is ignored.
+A signal handler must not raise while an event loop runs, because the loop would just log the exception and continue. So
+the handler cancels the loop's main task, and ``run`` raises KeyboardInterrupt afterwards. asyncio does the same for
+Ctrl-C, but not in a shell's background job, where SIGINT is ignored.
 """
 
 from __future__ import annotations

@@ -102,10 +102,10 @@ _PLAIN = {
 
 
 class Outlet(io.FileIO):
-    """An output file that discards all further output once the reader of its pipe has gone.
+    """An output file that silently discards all further output once the reader has closed the pipe.
 
-    A command's result is its exit code, and a reader that stops early (``| head -1``, ``| grep -q``) must not change
-    that code. A command that would otherwise run for ever calls ``unheard`` to find out that nobody reads its output.
+    That way a reader that stops early, such as ``| head -1`` or ``| grep -q``, does not change the command's exit code.
+    A command that runs indefinitely can call ``unheard`` to learn that its output is being discarded.
     """
 
     unheard = False

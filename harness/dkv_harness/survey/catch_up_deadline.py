@@ -10,10 +10,11 @@ from dkv_harness.survey.survey import Survey
 
 
 class CatchUpDeadline:
-    """A timeout that is extended while nodes make progress in catching up.
+    """A timeout that is extended for as long as lagging nodes keep catching up.
 
-    It is a ``ProgressDeadline`` on an ``AwakeClock``, and follows the backlogs of ``nodes``, or by default of all
-    nodes. Nodes before version 0.15 and other systems report no backlogs, so for them it is an ordinary timeout.
+    It tracks how much data each of ``nodes`` still has to copy, or by default each node of the cluster. Nodes older
+    than version 0.15 and systems other than dkv do not report that, so for them it is an ordinary timeout. It is
+    implemented as a ``ProgressDeadline`` on an ``AwakeClock``.
     """
 
     def __init__(self, timeout_s: float, nodes: Collection[str] = (), *, is_fixed: bool = False) -> None:
@@ -45,7 +46,9 @@ class CatchUpDeadline:
         return self._deadline.progress_at > self._began_at
 
     def describe_timeout(self, what: str) -> str:
-        """Say how long ``what`` was waited for, and how far the transfers got."""
+        """Return the message for an expired timeout: how long the wait for ``what`` lasted, and how far the data
+        transfers got.
+        """
         timeout_s = self._deadline.timeout_s
         text = f"timed out after {timeout_s:g} s waiting for {what}"
         if self._deadline.ends_at > self._began_at + timeout_s:

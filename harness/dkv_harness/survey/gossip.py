@@ -30,11 +30,13 @@ class Sightings:
 
 
 def sightings(ours: Collection[str], views: Mapping[str, Any]) -> Sightings:
-    """Combine the nodes' gossip views, which are the bodies of their ``GET /nodes``. A malformed view is ignored.
+    """Combine the nodes' views of the gossip membership into one ``Sightings``. A malformed view is ignored.
 
-    ``ours`` has the names of the testbed's nodes. A body lists a node that is just joining or leaving under "others"
-    and not under "members", so both lists are read. A node's view of itself counts only if no other node reports on it,
-    because a node that is cut off still sees itself as alive.
+    ``views`` has the body of each node's ``GET /nodes``, and ``ours`` has the names of the testbed's nodes. Both the
+    "members" and the "others" of a body are read, because a node that is joining or leaving is listed under "others".
+
+    A node's view of itself is used only if no other node reports on it, because a node that is cut off still sees
+    itself as alive.
     """
     seen: dict[str, dict[str, list[str]]] = {}
     facts: dict[str, Mapping[str, Any]] = {}

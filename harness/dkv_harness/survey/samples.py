@@ -1,4 +1,4 @@
-"""Turns what a node has answered into a ``NodeSample``, the form in which a run keeps and checks it."""
+"""Converts a node's status replies to a ``NodeSample``, the record that a chaos run saves and checks."""
 
 from __future__ import annotations
 

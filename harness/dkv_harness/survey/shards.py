@@ -33,7 +33,7 @@ class Replica(msgspec.Struct, frozen=True):
     keys: int = 0
     prepared: int = 0
     falling_behind: tuple[str, ...] = ()
-    """At a leader: the followers that have been behind for over a minute."""
+    """The followers that have been lagging for over a minute. Only a leader reports them."""
 
 
 class Leader(msgspec.Struct, frozen=True):
@@ -115,7 +115,11 @@ def table_of(body: Any) -> Table | None:
 
 
 def newest(tables: Iterable[Table | None], leader: str | None) -> Table | None:
-    """Return the newest table. Among equals, prefer that of group 1's leader, which knows the reasons for moves."""
+    """Return the shard table with the highest version, or None if there is none.
+
+    If several have that version, prefer the one from ``leader``, the leader of group 1. That node knows why slots are
+    being moved.
+    """
     return max(filter(None, tables), key=lambda table: (table.version, table.node == leader), default=None)
 
 

@@ -1,7 +1,7 @@
-"""``NodeStatus`` is a node's own status report: dkv's answer to ``GET /status``, or the part that an adapter gives.
+"""``NodeStatus`` is the status that a node reports about itself.
 
-Every field has a default, because a node that is starting sends few of them, and a node of an older release lacks the
-newer ones.
+For dkv it is the reply to ``GET /status``. For another system, its adapter fills in some of the fields. Every field has
+a default, because a starting node sends few of them, and a node of an older release lacks the newer ones.
 """
 
 from __future__ import annotations
@@ -57,11 +57,15 @@ class Peer(msgspec.Struct, frozen=True):
     link: str | None = None
     rtt_s: float | None = None
     last_contact_s: float | None = None
-    """At a leader: the time since that follower's last reply."""
+    """The time since this peer last replied to the node. Only a leader reports it."""
 
 
 class Speed(msgspec.Struct, frozen=True):
-    """The node's speed. ``avoided`` means that it is or recently was slow, so the balancer gives it no leadership."""
+    """How fast the node is.
+
+    ``avoided`` means that the node is slow or recently was, so the shard balancer does not make it the leader of any
+    group.
+    """
 
     avoided: bool = False
 
@@ -84,10 +88,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_contact_s: float | None = None
     vote: str | None = None
     phase: str = ""
-    """The step that the node's Raft loop is in.
+    """The current step of the node's Raft loop.
 
-    It is "idle" between two passes of the loop. At that point, everything that the node has acknowledged is on its
-    disk.
+    It is "idle" between two iterations of the loop. While it is "idle", everything that the node has acknowledged is on
+    its disk.
     """
     groups: tuple[Replica, ...] = ()
     peers: dict[str, Peer] = {}
@@ -105,11 +109,14 @@ class NodeStatus(msgspec.Struct, frozen=True):
     versions: dict[str, str | None] = {}
     """Each member's version, by name. A member need not be a voter."""
     feature_level: int = 1
-    """Which log entries and file formats all members can read. Version 0.1 does not report it, and has level 1."""
+    """The cluster's feature level, which says which kinds of log entries and file formats all members can read.
+
+    Version 0.1 does not report a level, and counts as level 1.
+    """
     config: dict[str, Any] = {}
     wall_ms: float | None = None
     clock_s: float | None = None
-    """How far the node's clock is ahead of ours. ``observe.status_of`` computes it from ``wall_ms``."""
+    """How far the node's wall clock is ahead of the testbed's. ``observe.status_of`` computes it from ``wall_ms``."""
 
     def in_group(self, group: int) -> NodeStatus | None:
         """Return the status of the node's replica of that group, or None if it has no such replica."""
@@ -131,8 +138,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node answers status requests but not its peers, because its disk is full and it can persist
-        nothing.
+        """Whether the node has stopped replying to its peers because its disk is full. It still answers status
+        requests.
         """
         return any(trouble.code == DISK_FULL for trouble in self.troubles)
 

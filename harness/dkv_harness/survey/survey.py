@@ -95,10 +95,12 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """What a poll has learnt of one running node. What was not asked, or not answered, is None.
+    """The replies that one poll got from a running node. A field is None if it was not requested or not answered.
 
-    ``gossip`` is the body of its ``/nodes``, and ``usage`` is (resident bytes, per cent of one core). ``error_code`` is
-    set if the node answered with a JSON object that is not a status: to its ``code``, or to "" if it has none.
+    ``gossip`` is the body of ``GET /nodes``. ``usage`` is (resident bytes, per cent of one core).
+
+    ``error_code`` is set only if the node replied with a JSON object that is not a status. It is then that object's
+    ``code``, or "" if the object has none.
     """
 
     status: NodeStatus | None = None
@@ -148,7 +150,7 @@ class Survey:
     conditions: str = field(default="", kw_only=True)
     """The cluster's simulated conditions as text, such as "production, flush 2 ms"."""
     removed: tuple[str, ...] = field(default=(), kw_only=True)
-    """The stopped nodes that are known to be members no longer. They do not make the cluster degraded."""
+    """The stopped nodes that are known to have been removed from the cluster. They do not make its health degraded."""
     is_adapted: bool = False
     declares_majority: bool | None = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)
@@ -159,7 +161,9 @@ class Survey:
 
     @property
     def needs_majority(self) -> bool:
-        """Whether a leader is known to need a majority. If not, ``can_lose`` has no meaning."""
+        """Whether this system is known to need a majority of its nodes to have a leader. If not, ``can_lose`` is
+        meaningless.
+        """
         if not self.is_adapted:
             return True
         if self.declares_majority is None:
@@ -167,11 +171,11 @@ class Survey:
         return self.declares_majority
 
     def _looks_like_raft_election(self) -> bool:
-        """Whether the cluster has three or more nodes, and all that answer are candidates with a term and a commit
-        index.
+        """Whether the nodes look like a Raft cluster in an election, which suggests that the system needs a majority.
 
-        That indicates a Raft-like system. Two nodes could be a primary with a standby, and so could a cluster in which
-        a node leads or follows without a majority.
+        There must be at least three nodes, because two could be a primary with a standby. Every node that answers must
+        be a candidate with a term and a commit index. A node that leads or follows without a majority would also
+        suggest a primary with standbys.
         """
         statuses = self.statuses.values()
         if len(self.members) < 3 or not statuses:
@@ -185,7 +189,9 @@ class Survey:
 
     @cached_property
     def samples(self) -> dict[str, NodeSample]:
-        """Each node as a line of a run's nodes.jsonl, by its name. The times are left 0."""
+        """Maps each node's name to its ``NodeSample``, the record that a run writes to nodes.jsonl. The timestamps are
+        0.
+        """
         processes = {
             m.name: m.state.value if m.state in (State.RUNNING, State.PAUSED) else "dead" for m in self.members
         }
@@ -215,7 +221,9 @@ class Survey:
 
     @property
     def owners(self) -> dict[int, Survey]:
-        """The groups that own slots, and so keys. A group that is just being founded owns none."""
+        """The status of each Raft group that owns slots, and therefore keys, by group number. A group that is being
+        created owns none.
+        """
         slots = self.table.slots if self.table else ()
         return {number: its for number, its in self.groups.items() if number in slots}
 
@@ -243,9 +251,10 @@ class Survey:
 
     @cached_property
     def leader(self) -> Member | None:
-        """The node that claims to lead in the highest term, if a majority can still follow it, and otherwise None.
+        """The node that claims to lead in the highest term, or None if there is none or it has lost its majority.
 
-        A majority cannot follow it if it is cut off from one, or if too many voters are already in a later term.
+        It has lost its majority if cut links separate it from too many voters, or if too many voters are already in a
+        later term.
         """
         if not self.claimant or self._is_cut_off_leader(member := self.member(self.claimant)):
             return None
@@ -257,9 +266,10 @@ class Survey:
 
     @property
     def is_unanimous(self) -> bool:
-        """Whether one node leads, and every other node either follows a leader or has no such role, like a witness.
+        """Whether the cluster has a leader, and no other node is still looking for one.
 
-        A dkv node must also know its leader, because a new node is a follower before it knows one.
+        Every other node must be a follower, or have a role outside elections, such as a witness. A dkv follower must
+        also know who leads, because a new node calls itself a follower before it has heard from a leader.
         """
         return self.leader is not None and all(
             member.status is not None
@@ -281,7 +291,10 @@ class Survey:
 
     @property
     def is_leaderless(self) -> bool:
-        """Whether the system (never dkv) has no leader, or reports none. Then ``can_lose`` has no meaning."""
+        """Whether the system under test works without a leader, or does not report roles. This is never true for dkv.
+
+        For such a system, ``can_lose`` is meaningless.
+        """
         return {status.role for status in self.statuses.values()} == {"member"}
 
     @property
@@ -327,16 +340,19 @@ class Survey:
     def can_lose(self) -> int:
         """How many more voters may fail while writes still succeed. A result of -n means that n voters must come back.
 
-        It assumes the worst: the best connected voter fails first. With several groups, the weakest one counts.
+        It assumes the worst case, in which the voter with the most working links fails first. With several Raft groups,
+        it is the minimum over the groups.
         """
         return min(its._spare_voters for its in (self, *self.owners.values()))
 
     @property
     def can_lose_safely(self) -> int:
-        """Like ``can_lose``, but by the stricter rule of ``dkv status``. It is never negative.
+        """How many more voters may fail, by the rule of ``dkv status``, which is stricter than ``can_lose``. Never
+        negative.
 
-        Voters that are falling behind or do not answer the leader count as lost. So does one end of each link that is
-        down, because a node that reaches a majority still cannot be elected if its log is behind.
+        Voters that are falling behind or do not answer the leader count as already lost. For each link that is down,
+        one of its two nodes counts as lost too. The reason is that a node whose log is behind cannot be elected, even
+        if it reaches a majority.
         """
         down = self._links_down()
         groups = {HOME: self, **self.owners}
@@ -441,10 +457,10 @@ def survey_of(
     is_adapted: bool = False,
     declares_majority: bool | None = False,
 ) -> Survey:
-    """Build a ``Survey`` of the cluster from the state of the nodes' processes and from their answers.
+    """Build a ``Survey`` of the cluster from the state of the nodes' processes and from their replies.
 
-    A node's other answers are used only if it has also returned a status, since another process may have taken its
-    port.
+    If a node has not returned a valid status, all its other replies are ignored. They may come from another process
+    that has taken its port.
     """
     heard = {name: its for name, its in answers.items() if its.status is not None}
     seen = sightings([member.name for member in processes], {name: its.gossip for name, its in heard.items()})

@@ -59,9 +59,10 @@ def with_verb(names: Sequence[str]) -> str:
 
 
 def majority_advice(survey: Survey) -> list[str]:
-    """Return the advice to set the adapter's ``elects_by_majority``, or an empty list.
+    """Return a hint that the adapter should set ``elects_by_majority``, or an empty list if no hint is needed.
 
-    It is given if only a minority of the nodes runs, and it is unknown whether that minority can serve.
+    The hint is given if only a minority of the nodes is running, and the testbed cannot tell whether that minority is
+    able to serve.
     """
     if survey.declares_majority is not None or survey.needs_majority or survey.is_leaderless:
         return []

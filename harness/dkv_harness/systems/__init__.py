@@ -1,4 +1,7 @@
-"""The adapters of other stores. The names here are the public interface for your own: see harness/docs/systems.md."""
+"""The adapters through which the testbed runs stores other than dkv.
+
+The names exported here are the public interface for writing your own adapter; see harness/docs/systems.md.
+"""
 
 from dkv_harness.interfaces import Ability, Change, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import (

@@ -99,9 +99,10 @@ class Compacted(Unknown):
 
 
 class Transaction(ABC, AdapterCode):
-    """A transaction, as ``Connection.begin`` returns it. Its methods raise what a connection's do, or Conflict.
+    """A transaction, as returned by ``Connection.begin``.
 
-    It must have no effect unless ``commit`` is called. To abandon one, the testbed closes its connection.
+    Its methods may raise Conflict, and the same exceptions as the methods of ``Connection``. It must have no effect
+    unless ``commit`` is called. To abort a transaction, the testbed closes its connection.
     """
 
     @abstractmethod
@@ -137,9 +138,9 @@ class Transactor(Protocol):
 class Connection(ABC, AdapterCode):
     """A connection to one node. It runs one operation at a time, has no timeouts, and never sends a write twice.
 
-    Raise NotApplied only if the operation certainly had no effect: it is then sent again. Unknown, OSError and EOFError
-    mean that the outcome is unknown. After any of these the connection is closed. Any other exception is a bug, and
-    ends the run.
+    Raise NotApplied only if the operation certainly had no effect, because the testbed then sends it again. Raise
+    Unknown, OSError or EOFError if the outcome is unknown. The testbed closes the connection after any of these four
+    exceptions. Any other exception counts as a bug in the adapter, and ends the run.
     """
 
     answering: Node | None = None
@@ -147,9 +148,9 @@ class Connection(ABC, AdapterCode):
 
     @property
     def is_open(self) -> bool:
-        """False once the node is known to have closed the connection.
+        """Whether the connection is still open. Return False once the node is known to have closed it.
 
-        The testbed then reconnects before the next write, whose outcome would otherwise be unknown.
+        The testbed then reconnects before the next write. A write on a closed connection would have an unknown outcome.
         """
         return True
 
@@ -174,9 +175,10 @@ class Connection(ABC, AdapterCode):
         raise NotImplementedError(f"{type(self).__name__} has no begin: take transaction out of `operations`")
 
     def watch(self, prefix: str, after: int) -> AsyncGenerator[Change, None]:
-        """Yield in order every change under ``prefix`` whose revision is above ``after``. With 0, begin at the first.
+        """Yield, in order, every change under ``prefix`` whose revision is greater than ``after``.
 
-        Write it as ``async def`` with ``yield``. It has the connection to itself, and may end or raise at any time.
+        If ``after`` is 0, start with the first change. Implement this method as an async generator. No other operation
+        uses the connection meanwhile. The generator may end or raise at any time.
         """
         raise NotImplementedError(f"{type(self).__name__} has no watch: take it out of the adapter's `operations`")
 
@@ -188,9 +190,10 @@ class Connection(ABC, AdapterCode):
         raise NotImplementedError(f"{type(self).__name__} has no lock: take it out of the adapter's `operations`")
 
     async def unlock(self, held: Any) -> None:
-        """Release the lock that ``lock`` returned as ``held``, but never a later holder's.
+        """Release a lock. ``held`` is the handle that ``lock`` returned.
 
-        It may be called repeatedly, also on a connection to another node.
+        If another client has acquired the lock since, that client must keep it. The method may be called several times
+        with the same handle, even on a connection to another node.
         """
         raise NotImplementedError(f"{type(self).__name__} has no unlock: take lock out of the adapter's `operations`")
 
@@ -239,7 +242,9 @@ class Adapter(ABC, AdapterCode):
     install_hint: ClassVar[str] = "install it"
     """The installation advice that is shown if the system's program is not found."""
     operations: ClassVar[Sequence[str]] = ("read", "write")
-    """The supported operations. Add "cas", "delete", "transaction", "watch", "lock" and "lease" as far as they work."""
+    """The operations that the adapter supports. Add each of "cas", "delete", "transaction", "watch", "lock" and "lease"
+    that it implements.
+    """
     nodes_max: ClassVar[int | None] = None
     """The most nodes that a cluster can have, if there is a limit."""
     abilities: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESS, Ability.CUT})
@@ -250,23 +255,33 @@ class Adapter(ABC, AdapterCode):
     None means untested. Clock faults are then injected only if the user requests them by name.
     """
     cas_creates: ClassVar[bool] = True
-    """False if a cas cannot expect an absent key. The workloads then create such a key with a plain write."""
+    """Whether a cas can create a key, by expecting it to be absent. If not, the workloads create keys with a plain
+    write.
+    """
     survives_restarts: ClassVar[bool] = True
-    """False if nodes keep nothing on disk. They are then killed or stopped only by faults that the user names."""
+    """Whether nodes keep their data on disk across a restart.
+
+    If not, the testbed kills or stops nodes only if the user requests those faults by name.
+    """
     reads_at_followers: ClassVar[bool] = True
     """False if only the primary serves reads. It is then no violation if another node refuses a read."""
     elects_by_majority: ClassVar[bool | None] = None
-    """Whether a leader needs a majority of all nodes. If so, the testbed does not wait for a leader while fewer run.
+    """Whether a leader needs a majority of all nodes.
 
-    With None, the testbed assumes that a majority is needed only while the nodes look like a Raft cluster in an
-    election.
+    If True, the testbed does not wait for a leader while less than a majority is running. If None, the testbed guesses.
+    It then assumes that a majority is needed only while the nodes look like a Raft cluster in an election.
     """
     ordered_tokens: ClassVar[bool] = False
-    """Whether a later write of any key always gets a higher version token. If so, the testbed checks that."""
+    """Whether version tokens increase with every write, across all keys. If True, the testbed checks that they do."""
     log_indexes: ClassVar[bool] = False
-    """Whether ``status`` reports commit indexes that must never fall or be lost. If so, the testbed checks that."""
+    """Whether ``status`` reports commit indexes that must never decrease or be lost. If True, the testbed checks those
+    indexes.
+    """
     fault_settings: ClassVar[Mapping[str, int | str]] = {}
-    """Default settings under faults, such as timeouts short enough for a failover within a fault of two seconds."""
+    """The default settings for runs that inject faults.
+
+    Use them, for example, to shorten the system's timeouts so that a failover completes within a fault of two seconds.
+    """
     recovery_s: ClassVar[float] = 20.0
     """How long the system may take, after the last fault, until all nodes serve."""
     stop_exit_codes: ClassVar[Sequence[int]] = ()
@@ -274,10 +289,10 @@ class Adapter(ABC, AdapterCode):
     usual_exit_codes: ClassVar[Sequence[int]] = ()
     """Exit codes with which a node may end by itself. Any other, including 0, counts as a crash."""
     writeback_s: ClassVar[float | None] = None
-    """Set this to an age in seconds if the system relies on the kernel's writeback for some file.
+    """Set this if the system writes some file without fsync, and relies on the kernel to flush it.
 
-    Unflushed changes that are at least this old, or were made before the load began, then survive a simulated power
-    loss.
+    The value is an age in seconds. Unflushed changes of at least that age then survive a simulated power loss. So do
+    changes that were made before the load began.
     """
     durability: ClassVar[str] = "not stated"
     """A description of the failures that an acknowledged write survives. Benchmarks record it with their results."""
@@ -316,8 +331,9 @@ class Adapter(ABC, AdapterCode):
     async def setup(self, nodes: Sequence[Node]) -> None:
         """Create what a new cluster needs before its first write, such as a table or a stream.
 
-        It is called after the nodes were launched, and again whenever it raises what a connection may raise or takes
-        more than a second. So it must be safe to repeat. Restarts do not call it.
+        The testbed calls it after starting the nodes for the first time, but not after restarts. The call is retried if
+        it takes more than a second, or if it raises NotApplied, Unknown, OSError or EOFError. So it must be safe to
+        repeat.
         """
         return
 
@@ -338,9 +354,10 @@ class Adapter(ABC, AdapterCode):
         return None
 
     def crash(self, line: str) -> str | None:
-        """Return the text to report if this line of a node's output shows a crash, or else None.
+        """Return the text to report if ``line`` of a node's output shows a crash, or else None.
 
-        A node that exits is reported anyway.
+        This is needed only for crashes that leave the process running. The testbed detects a process that exits by
+        itself.
         """
         return None
 

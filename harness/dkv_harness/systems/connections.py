@@ -1,9 +1,10 @@
-"""Base classes for connections over TCP and over HTTP/1.1.
+"""Base classes for adapters' connections over TCP and over HTTP/1.1.
 
-Client libraries reconnect and resend requests by themselves, which would falsify a history. These classes never do.
+Ordinary client libraries reconnect and resend requests by themselves, which would falsify a recorded history. These
+classes never do that.
 
-Adapters need asynchronous connections, so the blocking ``cluster.access.exchange`` cannot be used. Replies are parsed
-by the ``ReplyReader`` of dkv's client, because it limits their size and ``generators.link`` does not.
+They do not reuse ``cluster.access.exchange``, because it blocks and adapters must be asynchronous. They parse replies
+with the ``ReplyReader`` of dkv's client, which limits a reply's size. The parser in ``generators.link`` does not.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 In the gateway's JSON, keys and values are base64, 64-bit numbers are strings, and fields that are 0 or false are left
 out. A version's token is its ``mod_revision``, which is 0 for an absent key.
 
-Invariant: an error counts as *definite* (the operation had no effect) only if etcd never returns it for a request that
-may be applied. After any other error the operation may have happened.
+Invariant: an error is treated as *definite* only if it guarantees that the operation has had no effect and never will.
+After any other error, the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ DEFINITE = {
     "etcdserver: request is too large": "before the proposal",
     "raft proposal dropped": "this member's Raft did not take it, and sent it to nobody",
 }
-"""The errors after which the request certainly had no effect, each with a note on where etcd raises it.
+"""The etcd errors after which the request certainly had no effect, each with a note on where etcd raises it.
 
-``database space exceeded`` reads like a refusal but is not one: the write that exceeds the quota is applied, and then
-gets that error (``quotaApplierV3``). After ``request timed out``, ``leader changed`` and ``server stopped`` the
-proposal may still be in flight.
+Some errors are deliberately absent. ``database space exceeded`` sounds like a refusal, but etcd applies the write that
+exceeds the quota and then returns that error (``quotaApplierV3``). After ``request timed out``, ``leader changed`` and
+``server stopped``, the write may still be committed.
 """
 NO_LEASE = "requested lease not found"
 REQUIRE_LEADER = {"Grpc-Metadata-Hasleader": "true"}
@@ -201,7 +201,10 @@ class EtcdConnection(HttpConnection):
 
 
 class EtcdTransaction(Transaction):
-    """Reads all keys at the revision of its first read, and commits its writes if none of those keys has changed."""
+    """An optimistic etcd transaction.
+
+    All its reads use the revision of its first read. The commit succeeds only if no key that it read has changed since.
+    """
 
     def __init__(self, connection: EtcdConnection) -> None:
         self._connection = connection

@@ -48,15 +48,17 @@ FIRST_NODE = "first_node"
 TEXT_CHARS_MAX = 200
 """The length limit of an error's text, which the history stores for each failed operation."""
 OTHERS_FROM = 10**9
-"""The first integer for keys and values that lack the workloads' form ``k7`` or ``v7``.
+"""The first integer that is assigned to keys and values that do not look like ``k7`` or ``v7``.
 
-It is above all integers of that form, and leaves room below 2**31.
+Maelstrom programs expect integers, and ``k7`` and ``v7`` simply become 7. This value is above all such numbers, and
+still well below 2**31.
 """
 CLIENTS = 10**12
-"""The size of the range, above OTHERS_FROM, from which a connection draws a random client number.
+"""The size of the range from which a connection draws a random Maelstrom client number. The range starts at
+OTHERS_FROM.
 
-That number is used for requests that are not part of the history. Maelstrom programs remember requests by client, so
-the range is large enough that no number is used twice.
+That number is used for requests that are not part of the history. The range is large so that no number is drawn twice,
+because Maelstrom programs remember earlier requests by client number.
 """
 
 
@@ -116,9 +118,10 @@ class MaelstromConnection(TcpConnection):
     def introduce(
         self, number: int, nodes: Mapping[str, Node], keys: Numbering, values: Numbering, serials: Iterator[int]
     ) -> None:
-        """Initialize the connection, once, before its first request.
+        """Initialise the connection. Call it once, before the first request.
 
-        ``number`` is the connected node's number, and ``nodes`` has all nodes by name, both in the program's numbering.
+        ``number`` is the number of the connected node, and ``nodes`` maps names to all nodes. Both use the node numbers
+        that the Maelstrom program sees, which may start at 0.
         """
         self._number = number
         self._nodes = nodes

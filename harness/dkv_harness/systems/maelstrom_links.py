@@ -1,9 +1,10 @@
-"""Link faults for a Maelstrom program: its messages are delayed, dropped and reordered one by one.
+"""Link faults for a Maelstrom program: individual messages are delayed, dropped and reordered.
 
-Messages travel over TCP, which would repair whatever the kernel's network did to their packets. So the ``Carrier`` in
-the sending node applies each link's *shape* (its delay, loss and reordering), which ``CarriedLinks`` in the testbed
-sets. The two communicate through files next to the node's data directory. That works while a node is paused or dead,
-and survives its restarts.
+Packet-level faults would not work, because the messages travel over TCP, which repairs loss and reordering. Instead,
+the ``Carrier`` in each sending node applies the link's *shape*: its delay, loss and reordering.
+
+The testbed sets the shapes with ``CarriedLinks``, by writing files next to the node's data directory. Files work even
+while the node is paused or dead, and survive its restarts.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ from dkv_harness.systems.adapter import Node
 SHAPES = "links.json"
 """The file with the shapes of a node's outgoing links, by the receiver's address."""
 EFFECTS = "effects-{}"
-"""The name of a counter file, one for each receiver's address. A late, lost or overtaken message adds a byte to it."""
+"""The name pattern of the files that count a node's delayed, lost and reordered messages, one file for each receiver.
+
+Each such message appends one byte, so the file's size is the count.
+"""
 WAITING_BYTES_MAX = 64 << 20
 """The limit on the total size of delayed messages, which is four messages of the maximum size.
 

@@ -1,11 +1,11 @@
 """Wraps a program that speaks Maelstrom's protocol on its standard input and output, so that it runs as a node.
 
-This process starts the program, sends it ``init``, and then forwards its lines unchanged: to other nodes over TCP
-between the nodes' own addresses, so that the kernel's partitions apply, and to clients through the node that they are
-connected to. It logs what the program sends and receives to a file, from which the reports show the messages.
+This process starts the program, sends it ``init``, and then forwards its messages unchanged. Messages to other nodes go
+over TCP between the nodes' own addresses, so that network partitions apply to them. Messages to a client go through the
+node to which that client is connected. All messages are logged to a file for the reports.
 
-Invariant: as in Maelstrom's network, a message may be lost, late or overtaken, and is never changed or delivered twice.
-Nothing waits for a slow receiver: what does not fit its buffer is dropped.
+Invariant: as in Maelstrom's network, a message may be lost, delayed or reordered, but is never changed or delivered
+twice. A sender never waits for a slow receiver. If the send buffer is full, the message is dropped.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ from dkv_harness.runtime.terminal import clean, shortened
 from dkv_harness.systems.maelstrom_links import Carrier, home_of
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
-"""The limits of one message and of a connection's send buffer. They suffice for a message that holds a whole log."""
+"""The size limits for one message and for a connection's send buffer.
+
+They are large because a program may send its whole replication log in one message.
+"""
 INIT_S = 30.0
 """How long the program may take to start and to answer ``init``, on a busy machine."""
 CONNECT_S = 0.5
@@ -42,10 +45,15 @@ UNACKNOWLEDGED_MS = 1000
 Otherwise TCP's growing retransmission intervals would keep a link silent long after its cut is healed.
 """
 NODES = 100
-"""The factor in ``message_id``: the last two digits of a ``msg_id`` are the number of the node that was asked."""
+"""The multiplier that ``message_id`` uses to embed a node's number in a ``msg_id``.
+
+The last two decimal digits of the id are the number of the node that the client sent its request to.
+"""
 INITIATOR = "c0"
 NOTED_CHARS_MAX = 1000
-"""The length limit of one message in the message log. A message may hold a program's whole log."""
+"""The maximum length of one message in the message log. Longer ones, which may hold a whole replication log, are
+truncated.
+"""
 NOTED_BYTES_MAX = 256 << 20
 """The size limit of the message log, which a busy node reaches in about an hour."""
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
@@ -62,9 +70,10 @@ class ProtocolError(Exception):
 
 
 def message_id(serial: int, node_number: int) -> int:
-    """Return the ``msg_id`` for a client's request to this node.
+    """Return the ``msg_id`` for a client's request to the node ``node_number``.
 
-    The id comes back in the reply's ``in_reply_to``, from which any node can tell where to send the reply.
+    The id encodes that number, and comes back in the reply's ``in_reply_to``. So whichever node replies can route the
+    reply to the node that the client is connected to.
     """
     return serial * NODES + node_number
 
@@ -113,9 +122,10 @@ class MessageLog:
         self._node = node
 
     def sent(self, message: Message, fate: str = "", at: datetime | None = None) -> None:
-        """Log a sent message.
+        """Log a message that the program has sent.
 
-        Its ``src`` is shown if that is not this node, as when a program forwards a request in its client's name.
+        The message's ``src`` is logged only if it is not this node. That happens when a program forwards a request and
+        keeps the client as its sender.
         """
         sender = "" if message["src"] == self._node else f" as {message['src']}"
         self._note(f"→ {message['dest']}{sender}{f' ({fate})' if fate else ''}", message, at)

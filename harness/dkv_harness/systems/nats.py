@@ -35,10 +35,10 @@ If a concurrent write wins each time, the operation fails with NotApplied.
 """
 NO_MESSAGE = 10037
 WRONG_SEQUENCE = 10071
-"""JetStream's error codes for an absent message and for a failed cas.
+"""JetStream's error codes for an absent message and for a failed compare-and-set.
 
-The code 10164 (the subject is busy) is treated as an unknown outcome, because a deposed leader returns it while the new
-leader applies the same write.
+The code 10164 (the subject is busy) is deliberately not treated as a refusal, but as an unknown outcome. A deposed
+leader returns it even while the new leader applies the same write.
 """
 
 
@@ -93,7 +93,9 @@ class NatsConnection(TcpConnection):
         await self.call(subject_of(key), b"", DELETED)
 
     async def _last(self, key: str) -> Version:
-        """Return the key's last message as a version. A deleted key has the token of its marker."""
+        """Return the key's last message as a ``Version``. For a deleted key, the token is the sequence number of its
+        delete marker.
+        """
         found = (await self.api("MSG.GET", {"last_by_subj": subject_of(key)})).get("message")
         if found is None:
             return Version(None)
@@ -111,7 +113,8 @@ class NatsConnection(TcpConnection):
     async def call(self, subject: str, body: bytes, header: str = "") -> Document:
         """Send a request and return its reply.
 
-        Each request has its own reply subject, since two servers may answer the same one while the leader changes.
+        During a change of leader, two servers may answer the same request. So each request has its own reply subject,
+        which keeps a second answer from being taken for the next request's reply.
         """
         self._asked += 1
         inbox = f"{self._inbox}.{self._asked}"
@@ -215,9 +218,9 @@ class Nats(Adapter):
 
 
 def status_of(groups: Mapping[str, Any], *, has_replica: bool) -> Status:
-    """Return the status in the monitoring page ``/raftz``.
+    """Parse a node's status from NATS's monitoring page ``/raftz``.
 
-    ``has_replica`` is False if the node may have no replica of the stream, and only route requests.
+    Pass ``has_replica=False`` if the node may lack a replica of the stream, and so may only be routing requests.
     """
     for group in groups.get("$G", {}).values():
         role = Role.LEADER if group["state"] == "LEADER" else Role.FOLLOWER if group.get("leader") else Role.CANDIDATE

@@ -38,7 +38,10 @@ FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClien
 
 
 class PostgresqlConnection(Connection):
-    """A connection by asyncpg. Outside a transaction each statement commits, which on one server is linearizable."""
+    """A connection to PostgreSQL through asyncpg.
+
+    Outside a transaction, each statement is committed on its own. With a single server, that is linearizable.
+    """
 
     def __init__(self, driver: asyncpg.Connection, level: str) -> None:
         self._driver = driver

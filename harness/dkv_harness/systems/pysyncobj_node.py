@@ -1,8 +1,10 @@
-"""PySyncObj's key-value example as an HTTP server, with the library's own dictionary, thread, journal and defaults.
+"""An HTTP key-value server that is based on PySyncObj's own example, and uses the library with its defaults.
 
-Unlike the library's example it has a cas and a read through the log, and answers a command when it is committed, not
-when it is submitted. Durability is the library's own: the journal is a memory map that is never flushed, so
-acknowledged writes survive ``kill -9`` of all processes, but a power loss only by chance.
+It uses the library's replicated dictionary, thread and journal. It adds a compare-and-set and a read that goes through
+the log. Unlike the example, it replies only once a command is committed, not when it is submitted.
+
+Durability is whatever PySyncObj provides. Its journal is a memory map that is never flushed. So acknowledged writes
+survive ``kill -9`` of all processes, but may be lost in a power failure.
 """
 
 from __future__ import annotations

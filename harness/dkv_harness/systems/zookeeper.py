@@ -1,7 +1,8 @@
 """The adapter for ZooKeeper, over its own protocol. It is the example for a binary protocol with sessions.
 
-The servers use the tick time and limits of ZooKeeper's sample configuration, and the heap size of ``zkServer.sh``.
-Under faults the tick time is shorter, since with the usual one a partition of less than ten seconds goes unnoticed.
+The servers use the tick time and limits of ZooKeeper's sample configuration, and the heap size of ``zkServer.sh``. In
+runs with faults the tick time is shorter. With the usual tick time, ZooKeeper would not notice a partition that lasts
+less than ten seconds.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ If another client's write wins each time, the operation fails with NotApplied.
 
 
 class ZooKeeperConnection(TcpConnection):
-    """One ZooKeeper session. A key is a znode, and its token is the ``mzxid``.
+    """One ZooKeeper session. Each key is a znode, and a version's token is the znode's ``mzxid``.
 
-    A delete only clears the znode's data. If the znode were removed and created again, it would count its versions from
-    0, and a cas could then succeed on a value that it never saw.
+    Deleting a key only clears the znode's data. A znode that is removed and created again restarts its version numbers
+    at 0. A compare-and-set with an old version number could then wrongly succeed.
     """
 
     barrier = wire.set_data("", None)
@@ -150,10 +151,11 @@ class ZooKeeper(Adapter):
         return line.strip() if any(pattern in line for pattern in CRASHES) else None
 
     def setting_names(self) -> set[str] | None:
-        """Collect the names of settings from ZooKeeper's jar, since no list of them is published.
+        """Return the setting names that ZooKeeper may accept, or None for an installation that is given by class path.
 
-        ZooKeeper turns any line that it does not know into a property ``zookeeper.NAME``. So the names are the
-        properties that its classes mention, and the words in the class that reads ``zoo.cfg``.
+        ZooKeeper publishes no list, so the names are extracted from its jar. They are the words in the class that
+        parses ``zoo.cfg``, plus every ``zookeeper.NAME`` property that any class mentions. Properties count because
+        ZooKeeper turns each unknown line of ``zoo.cfg`` into such a property.
         """
         if os.environ.get(CLASSPATH):
             return None

@@ -1,8 +1,10 @@
 """Encodes and decodes as much of ZooKeeper's client protocol as the testbed needs. It does no I/O.
 
-Jute, the encoding, has big-endian integers, and a length before every string, buffer and packet. Replies on a
-connection come in the order of its requests, so requests can be built in advance, all with one id (``XID``). A *multi*
-(ZooKeeper's transaction) has another id, so that the parser knows to look for a failure in the reply's body.
+The encoding, Jute, has big-endian integers, and a length before every string, buffer and packet.
+
+Replies arrive in the order of the requests, so request ids need not be unique. All requests use the id ``XID``, which
+lets them be built in advance. The exception is a *multi* (ZooKeeper's transaction). It has a different id, which tells
+the parser to look for a failure in the reply's body.
 """
 
 from __future__ import annotations
@@ -88,7 +90,7 @@ def set_all(pairs: Sequence[tuple[str, str]]) -> bytes:
 
 
 def close() -> bytes:
-    """Build a request that ends the session, whose expiry the servers would otherwise wait for."""
+    """Build a request that ends the session. Without it, the servers would keep the session until it expires."""
     return _request(_CLOSE, b"")
 
 
@@ -129,10 +131,10 @@ def packets(body: bytes) -> int:
 
 
 class Replies:
-    """An incremental parser that yields (error, zxid) for each complete reply.
+    """An incremental parser of ZooKeeper's replies, which yields (error code, zxid) for each complete reply.
 
-    The session's first reply has neither field, and gives (OK, 0). A failed multi had no effect, so it gives
-    ROLLED_BACK whatever its error.
+    The first reply of a session has neither field, and yields (OK, 0). A failed multi (transaction) always yields
+    ROLLED_BACK instead of its real error code, because it had no effect.
     """
 
     def __init__(self) -> None:
@@ -166,10 +168,10 @@ class Replies:
 
 
 def _is_failed(buffer: bytes, place: int) -> bool:
-    """Whether a multi failed.
+    """Whether the reply to a multi (ZooKeeper's transaction) reports a failure.
 
-    Its first result is enough: if one operation fails, every result has the type ``_ERROR``, even those before it,
-    whose code is OK.
+    Checking the first result is enough. If any operation fails, all results have the type ``_ERROR``, including those
+    of earlier operations whose error code is OK.
     """
     kind, is_last, _ = _RESULT.unpack_from(buffer, place)
     return kind == _ERROR and not is_last

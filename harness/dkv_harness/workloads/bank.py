@@ -1,7 +1,8 @@
 """The bank workload: transfers between accounts, and reads of all balances at once.
 
-Each key of the plan stands for one bank, whose accounts are stored as ``KEY/a`` to ``KEY/e`` and so lie in several Raft
-groups. An account that does not exist has the opening balance, so a bank needs no setup that could fail.
+Each key of the test plan stands for one bank. Its accounts are the keys ``KEY/a`` to ``KEY/e``, which can lie in
+different Raft groups. An account whose key does not exist counts as having the opening balance. So a bank needs no
+setup step, which could fail.
 """
 
 from __future__ import annotations
@@ -20,10 +21,13 @@ OPENING_BALANCE = 1000
 AMOUNT_MAX = 300
 """The maximum amount of a transfer.
 
-The range is wide so that amounts seldom repeat. A read then shows which transfers with an unknown outcome took effect.
+The range is wide so that two transfers seldom have the same amount. The balances then reveal whether a transfer with an
+unknown outcome took effect.
 """
 ATTEMPTS_MAX = 3
-"""A transfer is given up after a concurrent write has made this many attempts fail."""
+"""The maximum number of attempts for one transfer. An attempt fails if a concurrent write has changed one of its
+accounts.
+"""
 INSUFFICIENT_FUNDS = "INSUFFICIENT_FUNDS"
 
 

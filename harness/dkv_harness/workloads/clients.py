@@ -21,9 +21,10 @@ LATE_S = 0.1
 """The delay beyond which an operation counts as late."""
 SHORT_TIMEOUT_EVERY = 3
 SHORT_TIMEOUT_S = 0.3
-"""The timeout of every third client (see SHORT_TIMEOUT_EVERY), which is far shorter than an election.
+"""The timeout for every third client (see SHORT_TIMEOUT_EVERY). It is far shorter than an election.
 
-Such a client finds the new leader while other clients still wait for the old one.
+Such a client gives up on the old leader early, and reaches the new leader while other clients still wait for the old
+one.
 """
 
 
@@ -53,7 +54,9 @@ class Clients:
     known: Known = field(default_factory=Known)
     punctuality: Punctuality = field(default_factory=Punctuality)
     own_client: Callable[[int], Client | None] = lambda _: None
-    """Makes a special client for the given client number, or returns None to have ``client`` make it."""
+    """A hook that makes a custom client for a client number. If it returns None, the default factory ``client`` is
+    used.
+    """
 
     async def run(self, operations: Sequence[PlannedOperation]) -> None:
         """Run all clients until each has finished its operations or ``end_s`` is reached."""

@@ -1,9 +1,11 @@
 """``Counts`` runs the clients of ``chaos --workload count``.
 
 They count keys, list keys and wait for keys, while transactions and expiries change those keys. Transaction number n
-moves a single job key from one end of the prefix ``JOBS`` to the other, adds a key under ``DONE``, and sets ``STEP`` to
-n. Each of the three lies in its own slot. So the transaction spans Raft groups, but a read of any one of the three sees
-a single state. ``dkv_harness.checker.counts`` checks the answers.
+makes three changes. It moves the single job key from one end of the prefix ``JOBS`` to the other, adds a key under
+``DONE``, and sets the key ``STEP`` to n.
+
+``JOBS``, ``DONE`` and ``STEP`` each lie in one slot of their own. So the transaction spans Raft groups, but a read of
+any one of them sees a consistent state. ``dkv_harness.checker.counts`` checks the answers.
 """
 
 from __future__ import annotations
@@ -33,9 +35,10 @@ STEP = "count/step"
 TREE = "count/tree/"
 IDLE = f"{JOBS}idle/"
 IDLE_KEYS = 10_100
-"""The number of keys that lie between the two ends of the prefix ``JOBS``.
+"""The number of filler keys in the middle of the prefix ``JOBS``, between the two places where the moving job key can
+be.
 
-A node examines 10,000 keys at once, so a count may need two pages.
+A node examines at most 10,000 keys per page, so counting that prefix may need two pages.
 """
 MOVERS = 3
 """The number of clients that each move one key back and forth between the two ends of the prefix ``IDLE``.
@@ -51,9 +54,10 @@ They are spread over nearly all slots, so every move of slots between groups mov
 CACHE = "count/cache{jobs}/"
 CACHE_KEYS = 20_000
 CACHE_S = 4.0
-"""CACHE_KEYS keys in the Raft group of ``JOBS`` all expire together, CACHE_S after the first of them is set.
+"""The test sets CACHE_KEYS keys that all expire at the same moment, CACHE_S after the first of them is set.
 
-This exercises the slow path of a count, which cannot use the index while over 10,000 expired keys remain.
+They are in the same Raft group as the prefix ``JOBS``, which is being counted. That exercises a node's slow way of
+counting, because it cannot use its index while over 10,000 expired keys await removal.
 """
 CACHE_PAUSE_S = 8.0
 BATCH_KEYS = 1000
@@ -72,7 +76,10 @@ LEVELS: tuple[ReadLevel, ...] = ("linearizable", "linearizable", "strong")
 
 
 def folder_at(step: int) -> str:
-    """Return the folder that holds the job key after this step. It sorts alternately before and after ``IDLE``."""
+    """Return the folder that holds the job key after transaction number ``step``.
+
+    The folder sorts before the filler keys in ``IDLE`` for even steps, and after them for odd steps.
+    """
     return f"{JOBS}{'az'[step % 2]}{step}/"
 
 
@@ -153,10 +160,11 @@ class Counts(SideClient):
         self.answers.expect("count", JOBS, await client.count(JOBS, self._rng.choice(LEVELS)), IDLE_KEYS + MOVERS + 1)
 
     async def _get_step(self, client: AsyncClient) -> None:
-        """Read ``STEP``, and then check that a count of the keys under ``DONE`` is not behind it.
+        """Read the number of the last transaction from ``STEP``, and check that the count of keys under ``DONE``
+        includes it.
 
-        A get returns as soon as its own Raft group has finished a transaction, when the group of ``DONE`` may not have
-        finished it yet.
+        The two are in different Raft groups. So the get may already show a transaction that the group of ``DONE`` has
+        not finished applying, and the count must still include it.
         """
         known = self.answers.known_step
         self.answers.hear_step("get", STEP, int(await client.get(STEP) or 0), known)
@@ -184,9 +192,10 @@ class Counts(SideClient):
         return [key async for key in client.keys(prefix, delimiter="/", level=level, page_size=size, snapshot=snapshot)]
 
     async def _await_step(self, client: AsyncClient) -> None:
-        """Wait for the effect of the latest known step or of the next step, and then count the keys under ``DONE``.
+        """Send a wait request for the effect of the latest known transaction or the next one. Then count the keys under
+        ``DONE``.
 
-        The count must include any step that the wait has seen, even if that was in another Raft group.
+        The count must include every transaction that the wait has observed, even if the wait ran in another Raft group.
         """
         known = self.answers.known_step
         step = max(1, known + self._rng.randrange(2))
@@ -215,8 +224,8 @@ class Counts(SideClient):
     async def _wait(self, key: str, condition: str) -> Any:
         """Send a wait request to a random node, and return its answer, or None if the node reports a timeout.
 
-        Raises ``Unanswered``. The client library is not used, because it would ask again and so hide a false
-        ``WAIT_TIMEOUT``.
+        Raises ``Unanswered``. It uses raw HTTP, because dkv's client would retry after ``WAIT_TIMEOUT``. That would
+        hide a node that wrongly times out although the condition holds.
         """
         address = self._rng.choice(self._system.roster.nodes).rest
         user = self._system.user

@@ -12,7 +12,10 @@ from dkv_harness.runtime.awake_clock import steady_s
 
 TICK_S = 0.001
 CALLERS = 5
-"""The number of stack frames that freezegun inspects. It returns the real time if one belongs to an ignored module."""
+"""The number of stack frames that freezegun inspects when a clock is read.
+
+If any of them belongs to a module that freezegun was told to ignore, it returns the real time.
+"""
 FROZEN = (
     "{} is frozen, as under freezegun, so timeouts would be wrong and nothing was done: write "
     'freeze_time(…, ignore=["dkv"], real_asyncio=True), or use time-machine'
@@ -36,9 +39,10 @@ def check_clock() -> None:
 
 
 def check_loop_clock() -> None:
-    """Do ``check_clock``, and also raise UsageError if the running event loop's clock is frozen.
+    """Raise UsageError if ``time.monotonic`` or the clock of the running event loop is frozen.
 
-    That is so if the loop sees another time when it runs its timers than dkv's modules see.
+    freezegun can give dkv's modules the real time while the loop's own timers see frozen time. So the loop's clock is
+    also read from outside any dkv module, and the two readings are compared.
     """
     check_clock()
     clock = asyncio.get_running_loop().time

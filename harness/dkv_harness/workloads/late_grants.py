@@ -1,11 +1,12 @@
-"""``LateGrants`` keeps many lock grants in flight whenever the plan pauses the leader for longer than a lock's TTL.
+"""``LateGrants`` tests that a leader which was paused does not give out lock leases that overlap with newer ones.
 
-A grant's answer is late only if the pause falls between its commit and the answer, and the plan's clients rarely hit
-that moment. Near the end of the pause, competing clients take the same locks. A late answer that grants too long a
-lease then overlaps with their leases.
+The risk is a grant that commits just before the pause and is answered only after it. The ordinary clients rarely hit
+that moment. So whenever the plan pauses the leader for longer than a lock's TTL, many extra clients keep grants in
+flight. Near the end of the pause, competing clients take the same locks. If a late answer promises too long a lease, it
+overlaps with their leases.
 
-A second kind of holder has locks that outlast the pause. These holders keep requesting their locks again and giving up,
-while a follower that has their requests becomes the leader.
+A second group of clients holds locks that outlast the pause. They keep requesting their own locks again and abandoning
+those requests, while the follower that received the requests becomes the leader.
 """
 
 from __future__ import annotations
@@ -24,14 +25,15 @@ from dkv_harness.workloads.side_client import RunContext, SideClient
 HOLDERS = 64
 """The number of lock holders, each with its own lock. It is enough to keep the leader busy answering their renewals."""
 ASKERS = 32
-"""The number of holders that keep requesting their own lock again and giving up.
+"""The number of lock holders that repeatedly request their own lock again and then abandon that request.
 
-It is enough for some of them to give up at the very moment when their node becomes the leader.
+With this many, some abandon a request at the very moment when their node becomes the leader.
 """
 AROUND_S = 0.5
-"""The holders renew their locks from this long before the leader's pause is due until this long after that moment.
+"""The margin around a planned pause of the leader.
 
-The competing clients request the locks this long before the pause ends.
+Lock holders keep renewing their locks from AROUND_S before the pause starts until AROUND_S after it starts. Competing
+clients request those locks AROUND_S before the pause ends.
 """
 
 

@@ -1,7 +1,7 @@
 """The list-append workload of Jepsen's Elle checker: transactions read lists and append to them.
 
-Each key of the plan stands for four lists. Each element is appended only once, so a list that is read shows the order
-of its writes. That lets the checker decide every isolation level, and name the anomaly.
+Each key of the test plan stands for four lists. Every appended element is unique, so a read of a list reveals the order
+of the writes to it. From that, the checker can verify any isolation level, and name the anomaly if there is one.
 """
 
 from __future__ import annotations
@@ -75,7 +75,10 @@ async def transact(client: Client, steps: Sequence[Step]) -> list[Step]:
 
 
 def by_list(events: Iterable[Event]) -> Iterator[Event]:
-    """Yield each step as an event of the append workload, for the check that no acknowledged element is lost."""
+    """Convert each step of the transactions in ``events`` to a separate event in the format of the append workload.
+
+    That lets the append workload's check verify that no acknowledged element is lost.
+    """
     for event in events:
         for place, (f, key, value) in enumerate(event.value):
             if f == "append" or event.type is EventType.OK:

@@ -1,6 +1,7 @@
-"""``Mirrors`` are the clients of ``chaos --workload watch`` that write batches, and follow them with ``client.mirror``.
+"""``Mirrors`` tests ``client.mirror``, a local copy of keys that a watch keeps current, in ``chaos --workload watch``.
 
-``dkv_harness.checker.mirrors`` judges the snapshots.
+One client writes batches of keys, and several mirrors follow them. ``dkv_harness.checker.mirrors`` checks the mirrors'
+snapshots.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ MIRRORS = 3
 """The number of mirrors. They share one client, which spreads their watches over the nodes."""
 TIMEOUT_S = 5.0
 PAUSE_S = 0.3
-"""The mean pause after a batch.
+"""The mean pause after writing a batch.
 
-At that pace, a node's history of changes reaches back for minutes, which the run's watchers rely on.
+At that pace, a node's buffer of recent changes covers several minutes. The run's other watchers need that in order to
+resume.
 """
 BOUND_S = 30.0
 """The time allowed for the mirrors to catch up with a healthy cluster.
@@ -98,7 +100,8 @@ class Mirrors(SideClient):
     async def finish(self, context: RunContext) -> list[Check]:
         """Wait until each mirror equals a scan of the store, and record a violation if one does not catch up.
 
-        This check is needed because a mirror that never changes would also show only whole batches.
+        The other check only verifies that a mirror never shows half of a batch. A mirror that never updates would pass
+        that check.
         """
         behind = list(self._mirrors)
         has_scanned = False
@@ -119,9 +122,10 @@ class Mirrors(SideClient):
 
     @staticmethod
     def _is_behind(mirror: AsyncMirror, stored: dict[str, str | bytes]) -> bool:
-        """Whether the mirror differs from the ``stored`` keys without a valid reason.
+        """Whether the mirror wrongly differs from ``stored``, the keys in the store.
 
-        A mirror is allowed to stand still after the nodes were rolled back to a version without mirrors.
+        A difference is not wrong if the mirror has stopped because the nodes were downgraded to a version without
+        mirrors.
         """
         return mirror.snapshot() != stored and not isinstance(mirror.trouble, UpgradePending)
 

@@ -58,10 +58,10 @@ class NodeReads:
     known: Known
 
     async def read(self, node: str, keys: Sequence[str], give_up_s: float = inf) -> list[str]:
-        """Read each of ``keys`` at ``node``, and return those that could not be read.
+        """Read each of ``keys`` at ``node``, and return the keys that could not be read.
 
-        After the time ``give_up_s``, the first failed read ends the loop. Successful reads go on beyond that time,
-        because it is not the node's fault if there are many keys to read.
+        Once the time ``give_up_s`` has passed, the first failed read ends the loop. As long as reads succeed, the loop
+        continues past that time, so that a long list of keys does not count against the node.
         """
         client = self.client_at(node)
         actor = self.recorder.actor()

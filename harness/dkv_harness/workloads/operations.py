@@ -30,11 +30,12 @@ ABSENT: Final = Version(None, 0)
 
 @dataclass
 class Known:
-    """The latest version of each key that any client has seen. The next compare-and-set expects that version.
+    """The latest version of each key that any client has seen. The next compare-and-set on the key expects that
+    version.
 
-    All clients share this object, so that some of their compare-and-set operations succeed. ``order`` checks the
-    writes' revisions against real time. If ``cas_creates`` is false, a compare-and-set on a key that is believed to be
-    absent becomes a plain write.
+    All clients share this object. Otherwise their compare-and-set operations would hardly ever succeed. ``order``
+    checks that the writes' revisions increase in real-time order. If ``cas_creates`` is false, a compare-and-set on a
+    key that is believed to be absent becomes a plain write.
     """
 
     versions: dict[str, Version] = field(default_factory=dict)

@@ -39,13 +39,19 @@ tag are in the same Raft group. So consecutive requests of a pipeline sometimes 
 groups.
 """
 PAUSE_S = 0.1
-"""The pause between two pipelines (a fifth of it after a pair), and between two steps of a task. All senders together
-then send about 400 requests per second.
+"""The pause between two pipelines of one sender, and between two requests of one task that uses the shared client.
+
+After a pipeline that consists of just two sets, the pause is a fifth of this. All senders together then send about 400
+requests per second.
 """
 TOGETHER_S = PAUSE_S / 10
 """Requests within this time count as sent together. It is half of the shortest pause."""
 SHOWN_STEPS = 6
-"""How many earlier requests on a violation's key are shown, and how many of the reader's gets."""
+"""The number of requests that a violation's report shows from each of two lists.
+
+One list has the earlier requests on the affected key. The other has the gets of the reader that polls the sender's
+keys.
+"""
 OUTCOMES = {EventType.OK: "ok", EventType.FAIL: "failed", EventType.INFO: "unknown"}
 SHARED_CLIENT = "the get went through the shared Python client, so the bug may be in that client or in the server"
 
@@ -103,10 +109,10 @@ def check_senders(connections: Sequence[Sender], tasks: Sequence[Sender]) -> Che
 
 
 def _wrong_get(sender: Sender, check: Check) -> Step:
-    """Return the get that a violation is about.
+    """Return the get request that caused the violation ``check``.
 
-    All steps of a pipeline have the same time, so the get is found by checking longer and longer prefixes of the steps
-    again.
+    The violation's time does not identify it, because all requests of a pipeline have the same time. So the check is
+    repeated on ever longer prefixes of the sender's requests until it fails.
     """
     for count, step in enumerate(sender.steps, 1):
         if step.time_s == check.time_s:
@@ -117,8 +123,9 @@ def _wrong_get(sender: Sender, check: Check) -> Step:
 
 
 def _requests_around(wrong: Step, sender: Sender, sharing: Sequence[Sender]) -> tuple[str, ...]:
-    """Format the last requests on the key of the wrong get, and those that the senders in ``sharing`` sent along with
-    it.
+    """Format the requests that give context to ``wrong``, a get with a wrong result.
+
+    They are the last requests on the same key, and the requests that the senders in ``sharing`` sent at the same time.
     """
     sent = [step for step in sender.steps if step.time_s <= wrong.time_s]
     from_s = sent[-1].time_s - TOGETHER_S

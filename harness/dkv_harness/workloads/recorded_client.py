@@ -1,10 +1,10 @@
-"""``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records what they do in the history.
+"""``RecordedClient`` gives a user's test the clients of ``dkv.client``, and records their operations in the history.
 
-dkv's cas (compare-and-set) expects a revision, but the checker's model expects a value. If a recorded client has seen
-the revision, its value is known. A cas on any other revision cannot be checked, and is refused.
+dkv's compare-and-set takes an expected revision, but the checker needs an expected value. The value is known if a
+recorded client has seen that revision. A compare-and-set with any other revision cannot be checked, and is refused.
 
-The clients spread their reads over all nodes. Otherwise the leader would attract all reads under a test's light load,
-and no read would be affected by a follower's fault.
+The clients spread their reads over all nodes. Under a test's light load, all reads would otherwise go to the leader,
+and faults at followers would go untested.
 
 Invariant: a process number, which identifies a client in the history, is never used again after an unknown outcome.
 """
@@ -145,10 +145,11 @@ class RecordedClient:
 
 
 def unrecorded_writer(events: Sequence[Event], key: str | None, *, addresses_known: bool) -> str:
-    """Return a hint if the violation on ``key`` may be caused by a client that is not in ``events``, else "".
+    """Return a hint if the violation on ``key`` may be caused by a client whose operations were not recorded, else "".
 
-    There are two signs of such a client. A read may have returned a value that no recorded client wrote. Or the test
-    asked for the nodes' addresses (``addresses_known``), which is the only sign that an unrecorded delete leaves.
+    There are two signs of such a client. One is a read of a value that no recorded client wrote. The other is that the
+    test has asked for the nodes' addresses (``addresses_known``), and so could have made its own client. The second
+    sign is needed because an unrecorded delete leaves no unknown value behind.
     """
     own = [event for event in events if event.key == key]
     written = [event.value[1] if event.f == "cas" else event.value for event in own if event.type is EventType.INVOKE]

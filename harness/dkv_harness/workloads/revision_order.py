@@ -33,13 +33,13 @@ NOTHING: Final = Numbered(0, "", "", 0.0)
 class Order:
     """Checks that a write which begins after another one was acknowledged gets a higher revision. No I/O.
 
-    In a system that numbers its writes (dkv by log position, etcd by revision), this finds what values cannot show: an
-    acknowledged write that was lost, and overwritten before the key was read again. The next acknowledged write then
-    reuses a number.
+    It applies to systems that number their writes, such as dkv and etcd. It detects an acknowledged write that was
+    lost, because the next write then reuses its number. A check of values misses such a loss if the key is overwritten
+    before it is read again.
 
-    ``newest`` is the acknowledged write with the highest revision, ``violation`` the first one found, and ``clock`` the
-    run's clock. ``is_promised`` is false for a system whose tokens have no order. With ``by_key`` only the revisions of
-    one key are compared, as in a sharded cluster.
+    ``newest`` is the acknowledged write with the highest revision. ``violation`` is the first violation found.
+    ``clock`` is the run's clock. ``is_promised`` is false for a system whose tokens have no order. With ``by_key``,
+    revisions are compared only within each key, as a sharded cluster requires.
     """
 
     def __init__(
@@ -50,16 +50,16 @@ class Order:
         self.by_key = by_key
         self.newest = NOTHING
         self.floor = NOTHING
-        """The newest write of the previous cluster, if this cluster has replaced another.
+        """The newest write of the previous cluster, if the cluster under test has replaced an earlier one.
 
-        Every later write, to any key, must get a higher revision.
+        Its revision is a lower bound: every later write, to any key, must get a higher revision.
         """
         self.violation: Check | None = None
         self.writes = 0
         self._newest_of: dict[str, Numbered] = {}
 
     def before(self, key: str) -> Numbered:
-        """Return the write whose revision must be exceeded by a write of ``key`` that begins now."""
+        """Return the acknowledged write with the highest revision that a new write of ``key`` must exceed."""
         newest = self._newest_of.get(key, NOTHING) if self.by_key else self.newest
         return self.floor if self.floor.revision > newest.revision else newest
 

@@ -1,6 +1,7 @@
-"""``SideClient`` is the interface of everything that a chaos run does beside its plan's operations and faults.
+"""``SideClient`` is the interface for extra workloads that run alongside a chaos run's planned operations and faults.
 
-A side client keeps its own records, outside the history, and has its own checks. ``chaos.side_clients`` lists them.
+Each side client keeps its own records, separate from the run's history, and has its own checks. ``chaos.side_clients``
+lists all of them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ class Exercised:
 
 
 class SideClient:
-    """The steps of a side client, in the order of a run. Each does nothing by default.
+    """The hooks of an extra workload in a chaos run, in the order in which they are called. Each does nothing by
+    default.
 
     A run that stops at a violation skips ``after_reads``, ``finish`` and ``assumptions``.
     """
@@ -54,7 +56,9 @@ class SideClient:
         """Work during the faults, and return by the end of the plan. A violation cancels it."""
 
     async def prolong(self, fault: Fault) -> None:
-        """Called when a fault's planned time is over. The fault is healed when this returns."""
+        """A hook that is called when a fault's planned duration is over. The fault stays active until this method
+        returns.
+        """
 
     def online_checks(self) -> Sequence[Check]:
         """Return the checks whose violation stops the run. It is called several times per second."""

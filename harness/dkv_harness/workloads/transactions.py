@@ -1,8 +1,10 @@
-"""Draws the store workload's requests: transactions, batches, scans and prefix deletions.
+"""Generates the random requests of the ``store`` workload: transactions, batches, scans and prefix deletions.
 
-Each key of the plan stands for four keys of the store (``NAMES``). The keys and commands of a request are seeded by the
-planned operation, so a replay sends the same ones. What a comparison expects depends on the run: it is the version that
-any client saw last, so that both branches of a transaction are taken often.
+Each key of the test plan stands for four keys of the store (``NAMES``). The planned operation is the random seed for a
+request's keys and commands, so a replay sends the same ones.
+
+The expected values in a transaction's comparisons are not seeded. They are the latest versions that any client has
+seen, so that both branches of a transaction are taken often.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ PREFIXES = ("", "a/", "b/")
 
 
 def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str, Any, dict[str, int]]:
-    """Draw a request. Return its ``f`` (the operation's name) and ``value`` for the history, and a map of revisions.
+    """Generate a random request, and return (its name, its value for the history, a map from keys to revisions).
 
-    For the keys in that map, the client compares the revision instead of the value. A value is written to a key only
-    once, so the two tests for equality mean the same.
+    For the keys in that map, a transaction compares the revision instead of the value. Both comparisons are equivalent,
+    because no value is written to a key twice.
     """
     rng = random.Random(repr(operation))
     root = f"{operation.key}/"

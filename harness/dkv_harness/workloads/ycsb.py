@@ -21,8 +21,10 @@ THETA = 0.99
 SCAN_KEYS_MAX = 100
 """The longest scan. Lengths are uniform from 1 to this."""
 _STRIDE = 2_654_435_761
-"""The factor that scatters ranks over the records. It is a prime above any number of records, so that ``rank * _STRIDE
-% loaded`` reaches each record once.
+"""The multiplier that scatters popularity ranks over the records.
+
+It is a prime that is greater than any number of records. So ``rank * _STRIDE % loaded`` maps the ranks one-to-one onto
+the ``loaded`` records.
 """
 
 
@@ -63,10 +65,11 @@ class Workload:
         raise AssertionError(f"the shares of {self.title} do not add up to 100")
 
     def record(self, rank: int, loaded: int, inserted: int = 0) -> int:
-        """Return the number of the record with that rank of popularity, where 0 is the most popular.
+        """Return the number of the record that has the popularity rank ``rank``, where 0 is the most popular.
 
-        Records 0 to ``loaded - 1`` existed before the run, and ``inserted`` more certainly exist by now. Popular
-        records are the newest (``LATEST``), or are scattered among the loaded ones, so that no scan finds them all.
+        Records 0 to ``loaded - 1`` existed before the run, and ``inserted`` more certainly exist by now. With the
+        distribution ``LATEST``, the newest records are the most popular. Otherwise the popular records are scattered
+        among the preloaded ones, so that no single scan covers them all.
         """
         assert 0 <= rank < loaded, f"rank {rank} of {loaded} records"
         if self.distribution is Distribution.LATEST:

@@ -8,10 +8,11 @@ from bisect import bisect_left
 from itertools import accumulate
 
 TABLE_RANKS = 10_000
-"""The ranks whose weights are summed in a table, which takes 320 kB and about a millisecond to build.
+"""The number of most popular ranks whose cumulative weights are stored in a table.
 
-A later rank ``k`` gets the integral of the weight from ``k - 1/2`` to ``k + 1/2``. That differs from its exact weight
-by a share of ``exponent * (exponent + 1) / (24 * k ** 2)``, which is less than a billionth for the default exponent.
+The table takes 320 kB and about a millisecond to build. For any later rank ``k``, the weight is approximated by its
+integral from ``k - 1/2`` to ``k + 1/2``. The relative error is ``exponent * (exponent + 1) / (24 * k ** 2)``, which is
+less than a billionth for the default exponent.
 """
 _TAIL_START = TABLE_RANKS + 0.5
 
@@ -41,7 +42,11 @@ class Zipf:
         return min(int(end - 0.5), self._count - 1)
 
     def _area_until(self, end: float) -> float:
-        """Integrate the weight from the tail's start to ``end``, with that start scaled to 1."""
+        """Return the integral of the Zipf weight function from the start of the tail to ``end``.
+
+        The tail is the ranks beyond TABLE_RANKS. Positions are divided by the start of the tail, so the integral starts
+        at 1.
+        """
         logarithm = math.log(end / _TAIL_START)
         return math.expm1(self._power * logarithm) / self._power if self._power else logarithm
 

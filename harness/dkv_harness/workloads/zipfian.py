@@ -1,8 +1,8 @@
-"""YCSB's own way of drawing records, so that ``--dkv-workload`` is as skewed as YCSB is. No I/O.
+"""Chooses records with YCSB's Zipfian algorithm, so that ``--dkv-workload`` has the same skew as YCSB. No I/O.
 
-The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). Unlike
-with ``Zipf``, the number of ranks may grow from one draw to the next. It is exact for the first two ranks, and
-approximate for the rest.
+The method is that of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). A rank is a
+record's position in the order of popularity. The number of ranks may grow between two draws, which the class ``Zipf``
+does not allow. The probabilities are exact for the first two ranks, and approximate for the rest.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     import random
 
 SCRAMBLED_RANKS = 10**10
-"""The number of ranks that YCSB draws from, whatever the number of records. It hashes the rank onto a record, so its
-most popular record gets about 4 % of the requests, where Zipf's law over 1,000 records would give it 13 %.
+"""The number of popularity ranks that YCSB draws from, regardless of the number of records.
+
+YCSB hashes the drawn rank to choose a record. As a result, its most popular record gets about 4 % of the requests. A
+plain Zipf distribution over 1,000 records would give that record 13 %.
 """
 SUMMED = 50
 """How many terms of zeta are summed directly. The Euler-Maclaurin formula gives the rest to seven digits."""
@@ -48,7 +50,10 @@ def rank(count: int, rng: random.Random) -> int:
 
 
 def scrambled(number: int) -> int:
-    """Hash the number's eight little-endian bytes with FNV-1a, and return the signed 64-bit result's magnitude."""
+    """Return the absolute value of the 64-bit FNV-1a hash of ``number``.
+
+    The input is the number's eight little-endian bytes, and the hash is read as a signed integer.
+    """
     hashed = _FNV_BASIS
     for byte in number.to_bytes(8, "little"):
         hashed = (hashed ^ byte) * _FNV_PRIME % _BITS

@@ -1,7 +1,8 @@
-"""A replicated store without a leader, with two planted bugs: python tinystore.py ADDRESS DIRECTORY ALL,ADDRESSES
+"""A leaderless replicated store with two deliberate bugs: python tinystore.py ADDRESS DIRECTORY ALL,ADDRESSES
 
-Clients GET and PUT /kv/KEY at any node. That node collects the key's copies from a quorum, and stores the new value,
-or the newest that it found, on a quorum again (the algorithm of Attiya, Bar-Noy and Dolev).
+Clients GET and PUT /kv/KEY at any node. That node first reads the key's copies from a quorum. It then writes to a
+quorum: the new value for a PUT, or the newest copy that it read for a GET. This is the algorithm of Attiya, Bar-Noy and
+Dolev.
 """
 
 import json

@@ -1,7 +1,7 @@
 """``CommonPolicy`` chooses nodes and retries requests in the same way for every system in ``--matrix events``.
 
-Each system's own client hides or prolongs a fault in its own way. With one policy for all, a difference between two
-systems' results is a difference between their servers. ``DESCRIPTION`` states the policy for a run's summary.
+The systems' own client libraries are not used, because each hides or prolongs a fault differently. With one policy for
+all, any difference in the results comes from the servers. ``DESCRIPTION`` describes the policy for a run's summary.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class CommonPolicy:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     async def open(self) -> None:
-        """Open the first connections. Raises what an adapter's ``connect`` raises."""
+        """Open the initial connections to all nodes. Errors of the adapter's ``connect`` are passed on."""
         for node, idle in self._idle.items():
             idle += await asyncio.gather(*(self._connect(node) for _ in range(CONNECTIONS_MIN)))
 
@@ -117,9 +117,9 @@ class CommonPolicy:
     async def _attempt(self, node: Node, operation: Operation) -> str:
         """Try the operation once, for up to ATTEMPT_S. Return its error code, or "" for success.
 
-        An attempt that times out continues in the background, so that its connection can be reused. Closing the
-        connection would turn each short pause into a flood of new connections, from which ZooKeeper does not recover
-        under this load.
+        An attempt that times out continues in the background, so that its connection can be reused. If the connection
+        were closed instead, each short pause of a server would cause a flood of new connections. ZooKeeper does not
+        recover from such a flood under this load.
         """
         until_s = asyncio.get_running_loop().time() + ATTEMPT_S
         exchange = self._spawn(self._exchange(node, operation, until_s))

@@ -1,8 +1,9 @@
 """Runs a list of events, such as ``kill leader``, on each system in turn, and records each event's effect.
 
-Each system gets a new cluster for each round, with its default timeouts. A fault is injected in the same way for all
-systems: in the kernel's network for links, and through FUSE for disks. If any event of the list needs one of these, it
-is in place from the start, so its overhead is also in the quiet window, the baseline before the first event.
+Each system gets a new cluster for each round, with its default timeouts. Faults are injected in the same way for all
+systems: link faults in the kernel's network, and disk faults through FUSE. If any event in the list needs one of these
+mechanisms, it is set up from the start. So its overhead is also part of the baseline, which is measured before the
+first event (the *quiet window*).
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ QUESTION = "What does each event cost the programs that use dkv and its peers?"
 NODES = 3
 ROUNDS = 3
 WINDOW_S = 8
-"""WINDOW_S is how long an event's effect is measured: several times the default election timeouts of dkv and etcd."""
+"""How long an event's effect is measured. It is several times the default election timeouts of dkv and etcd."""
 HEALED_S = 4.0
 """The maximum measuring time after the events ``heal`` and ``resume``, which only need to show a node's return."""
 WARM_S = 1.0
@@ -65,8 +66,10 @@ SYSTEM_OF: Mapping[Via, str] = {
 }
 """The system name under which this build of dkv is recorded, for each choice of client."""
 CONNECTIONS_OF = {"zookeeper": "dkv_harness.systems.zookeeper:SyncReads"}
-"""Adapters that replace a system's usual one for the load. ZooKeeper's usual adapter sends a write before each read,
-whereas real programs and the other matrices send a sync.
+"""The adapters that send the load for certain systems, in place of those systems' usual adapters.
+
+ZooKeeper's usual adapter sends a write before each read. The adapter here sends a sync instead, as real programs and
+the other benchmarks do.
 """
 
 

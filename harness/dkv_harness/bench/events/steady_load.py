@@ -1,8 +1,10 @@
-"""The load generator of ``bench --matrix events``: sets and gets at a constant rate, timed from their due times.
+"""The load generator of ``bench --matrix events``: it sends sets and gets at a constant rate.
 
-It runs in its own process, so that the threads that carry out events and relay packets do not delay it. After its
-warm-up, the process sends a message to its parent. It then sends load until its input is closed. Each message that it
-receives is a ``Node`` that has joined. At the end it sends every request's result to the parent.
+Each request's latency counts from its scheduled start. The generator runs in its own process, so that the testbed's
+threads that carry out events and relay packets do not delay it.
+
+After its warm-up, the process notifies its parent, and then sends load until its input is closed. Meanwhile the parent
+sends it a ``Node`` for each node that joins. At the end the process sends every request's result to the parent.
 """
 
 from __future__ import annotations
@@ -42,16 +44,18 @@ VALUE = "v" * 16
 FILLERS = 16
 """The number of concurrent sets while the keys are preloaded."""
 THREADS_MAX = 1_024
-"""The maximum number of threads that share one ``Client``.
+"""The maximum number of threads that call dkv's synchronous ``Client`` at once.
 
-Further calls wait for a thread, and the wait counts in their latency.
+Further requests wait for a free thread, and that wait is part of their measured latency.
 """
 MEMBERS_POLL_S = 0.25
 """How often the cluster is checked for new nodes to announce to the generator."""
 
 
 class Via(StrEnum):
-    """What sends the requests: the policy that all systems share, or one of dkv's clients with its defaults."""
+    """The client that sends the load: the ``CommonPolicy`` used for all systems, or a dkv client with default
+    settings.
+    """
 
     COMMON = "common"
     ASYNC_CLIENT = "AsyncClient"
@@ -101,7 +105,10 @@ async def _announce_joins(child: ChildProcess, known: set[Node], members: Callab
 
 
 class DkvConnection(HttpConnection):
-    """An adapter-style connection to one dkv node. A follower is asked to forward writes."""
+    """A connection to one dkv node, with the same interface as other systems' adapters.
+
+    Its writes ask a follower to forward them to the leader.
+    """
 
     async def read(self, key: str) -> Version:
         return await self._call(dialects.DkvDialect().get(key, dialects.LINEARIZABLE))
@@ -122,9 +129,10 @@ Send = Callable[[str, bool], Awaitable[object]]
 
 @asynccontextmanager
 async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncIterator[Send]:
-    """Yield the ``Send`` function for ``job.via``.
+    """Yield the function that sends one request, using the kind of client that ``job.via`` selects.
 
-    The common policy adds a callback for new nodes to ``on_join``. dkv's clients discover the members by themselves.
+    ``CommonPolicy`` must be told about nodes that join, so a callback for that is appended to ``on_join``. dkv's own
+    clients discover new members by themselves.
     """
     addresses = [node.address for node in job.nodes]
     if job.via is Via.ASYNC_CLIENT:
@@ -152,7 +160,10 @@ async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncItera
 
 
 async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
-    """Start sets and gets alternately on schedule until ``until`` is done. Wait for all, and return their results."""
+    """Start sets and gets alternately at a fixed rate, until the awaitable ``until`` completes.
+
+    Then wait for the requests in flight, and return the results of all requests.
+    """
     log = RequestLog()
     period_s = 1 / (2 * RATE_PER_S)
     began_s = time.time()

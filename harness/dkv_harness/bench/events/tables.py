@@ -1,6 +1,7 @@
-"""Tables and charts of how events such as ``kill leader`` affected each system, as medians over the rounds. Pure.
+"""Tables and charts of how events such as ``kill leader`` affected each system, as medians over the rounds. No I/O.
 
-``summary`` and ``compare`` use them. The quiet window is the baseline before the first event.
+``summary`` and ``compare`` use them. The *quiet window* is the period before the first event, which serves as the
+baseline.
 """
 
 from __future__ import annotations
@@ -63,7 +64,10 @@ class EventTable:
         return [row.cost for row in self.rows if row.system == system and row.cost["number"] == number]
 
     def numbers(self, system: str) -> dict[tuple[str, int], int]:
-        """Map (command, count of its earlier occurrences) to the event's number, for events that were not skipped."""
+        """Return the numbers of the events that were not skipped for this system, by (command, occurrence).
+
+        The occurrence counts from 0. For example, the second ``kill leader`` has the key ``("kill leader", 1)``.
+        """
         commands = self.listed.commands
         return {
             (command, commands[: number - 1].count(command)): number
@@ -102,7 +106,10 @@ class EventTable:
         ]
 
     def flooded(self, number: int, system: str) -> dict[str, float] | None:
-        """Return the median counts of the background floods' operations during the event, or None if no flood ran."""
+        """Return the throughput and error counts of the extra background loads (*floods*) during the event ``number``.
+
+        The values are medians over the rounds. Returns None if no flood ran.
+        """
         rounds = [floods for cost in self.costs(number, system) if (floods := cost.get("floods"))]
         if not rounds:
             return None
@@ -113,7 +120,9 @@ class EventTable:
         }
 
     def flood_grid(self) -> tuple[list[str], list[list[str]]]:
-        """Like ``grid``, but for the table of background floods (FLOODS). Only events with a flood have a row."""
+        """Return the headings and rows of the table of extra background loads (FLOODS). Only events with one
+        get a row.
+        """
         rows = []
         for number, command in enumerate(self.commands):
             if any(found := [self.flooded(number, system) for system in self.systems]):
@@ -125,7 +134,7 @@ class EventTable:
         return ["event", *(f" {wording.style(system).label}" for system in self.systems)]
 
     def left_out(self) -> Iterator[str]:
-        """Yield a sentence for each system and reason, naming the events that were skipped for that reason."""
+        """Yield sentences that say which events were skipped for which system and why, one per system and reason."""
         commands: dict[tuple[str, str], dict[str, None]] = {}
         for row in self.rows:
             if reason := row.cost["left_out"]:
@@ -183,7 +192,10 @@ def tables_of(rows: Iterable[EventRow]) -> list[EventTable]:
 
 
 def charts(rows: Iterable[EventRow]) -> Iterator[Dots]:
-    """Yield charts of the longest stall and the share of slow requests, by event and system, for each list."""
+    """Yield charts of the longest stall and of the fraction of slow requests, by event and system.
+
+    Each list of events gets its own charts.
+    """
     for place, table in enumerate(tables_of(rows), 1):
         slow = "Sets and gets together, each timed from its intended start"
         for figure, stem, finding in (("stall_ms", "stalls", table.worst()), ("slow_per_cent", "slow", slow)):

@@ -1,6 +1,7 @@
-"""``AdaptedNodes`` is the benchmark's ``Contender`` for any system that has an adapter.
+"""``AdaptedNodes`` is a benchmarked cluster (``Contender``) of any system for which the testbed has an adapter.
 
-The load goes through the adapter's connections, unless a subclass sets ``wire`` or inherits from ``HttpContender``.
+By default the load is sent through the adapter's connections. A subclass gets a faster load generator by setting
+``wire``, or by also inheriting from ``HttpContender``.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ FILL_CONNECTIONS = 32
 PORTION = 100_000
 """The number of keys that one generator process preloads."""
 FILL_S = 600.0
-"""The timeout for preloading one PORTION. It is ten times what a busy machine has needed."""
+"""The timeout for preloading PORTION keys. It is ten times the time that this has taken on a busy machine."""
 
 
 class AdaptedNodes(Contender):
@@ -43,7 +44,10 @@ class AdaptedNodes(Contender):
     batch_max: ClassVar[int] = 1
     dialect: Dialect = adapted_load.AdapterDialect()
     wire: ClassVar[type[Wire[Any]] | None] = None
-    """The system's protocol, if ``wires`` implements it. The faster ``closed_loop`` then generates the load."""
+    """The class in ``wires`` that implements this system's client protocol, or None.
+
+    If it is set, the load comes from the fast generator ``closed_loop``, and not through the adapter.
+    """
 
     def __init__(
         self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0, hosts: Hosts = LOOPBACK

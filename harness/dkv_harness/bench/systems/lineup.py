@@ -1,4 +1,4 @@
-"""Maps system names to ``Contender`` objects for ``commands``, and finds out which systems are installed."""
+"""Creates the benchmarked cluster (``Contender``) for a system's name, and finds out which systems are installed."""
 
 from __future__ import annotations
 
@@ -72,16 +72,19 @@ class NatsNodes(AdaptedNodes):
 
 
 class PySyncObjNodes(HttpContender, AdaptedNodes):
-    """The example store of PySyncObj, the library that dkv is built on. It shows what dkv itself adds and costs."""
+    """The example store of PySyncObj, the Raft library that dkv is built on.
+
+    Comparing dkv with it shows how much dkv's own code gains or loses.
+    """
 
     dialect = ExampleDialect()
 
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """The programs that the user chose for the systems under test.
+    """The executables that the user chose for the systems under test.
 
-    None means the program that is found on this machine. ``builds`` are other builds of dkv.
+    If a field is None, the executable that is installed on this machine is used. ``builds`` are other builds of dkv.
     """
 
     node_command: str | None = None
@@ -98,7 +101,7 @@ TUNED: Mapping[str, type[AdaptedNodes]] = {
     "zookeeper": ZooKeeperNodes,
     "pysyncobj": PySyncObjNodes,
 }
-"""The systems that have a faster load generator than their adapter's connections, and their classes."""
+"""The cluster classes of the systems that have a dedicated load generator, which is faster than their adapter."""
 ROWS: Mapping[str, Sequence[str]] = {
     "etcd": (ETCD_GRPC, ETCD_JSON),
     "etcd-grpc": (ETCD_GRPC,),
@@ -108,7 +111,10 @@ ROWS: Mapping[str, Sequence[str]] = {
 
 
 def adapter_of(system: str, programs: Programs) -> Adapter:
-    """Create a system's adapter, with default timeouts. Raises Refused if it is missing or cannot flush each write."""
+    """Create a system's adapter, with default timeouts.
+
+    Raises Refused if the system is not installed, or if the installed version cannot flush each write to disk.
+    """
     if system in ROWS["etcd"]:
         adapter: Adapter = Etcd([programs.etcd] if programs.etcd else (), {"quota_backend_bytes": QUOTA_BYTES})
     else:

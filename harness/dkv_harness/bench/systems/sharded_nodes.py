@@ -1,7 +1,8 @@
-"""``ShardedNodes`` is the ``Contender`` of ``--matrix shards``: dkv with several groups, under ``routed_load``.
+"""``ShardedNodes`` is the cluster that ``bench --matrix shards`` measures: dkv with several Raft groups.
 
-A table is a reply of ``/v1/shards``, which maps slots to groups and groups to nodes. The pure functions at the end of
-this module compute from tables how even a placement is, and what has moved.
+Its load comes from ``routed_load``. A *table* is a reply of ``/v1/shards``, which maps slots (hash classes of keys) to
+groups, and groups to nodes. The functions at the end of this module compute from such tables how evenly the data is
+spread, and what has moved.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from dkv_harness.errors import HarnessError, Undecided
 from dkv_harness.generators.routed_load import Counts, RoutedLoad, Work
 
 SETTLE_S = 90.0
-"""The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""
+"""How long to wait for the cluster to assign its replicas and leaders. It allows for fewer cores than nodes."""
 POLL_S = 0.25
 """How often the shard table is read. The Python client uses the same interval while slots move."""
 WARM_S = 0.3
@@ -79,7 +80,10 @@ class ShardedNodes(DkvNodes):
         await self.ask(lambda client: client.set_shards(balance=is_on))
 
     async def wait_placed(self) -> Table:
-        """Wait until two reads in a row show the same settled table, with a leader for each group."""
+        """Wait until the cluster has finished placing its Raft groups, and return the shard table.
+
+        The table must be the same in two consecutive reads, show no pending change, and name a leader for each group.
+        """
         deadline = time.monotonic() + SETTLE_S
         last = None
         while time.monotonic() < deadline:
@@ -146,11 +150,11 @@ class ShardedNodes(DkvNodes):
             raise HarnessError(f"a node of {self.name} has exited; its log is in {self.system.run_dir.path}") from error
 
     async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object], *, ends: bool = True) -> RoutedBlock:
-        """Count the generator's requests until ``meanwhile`` is done, and return the result.
+        """Measure the running load until the awaitable ``meanwhile`` completes, and return the result.
 
-        If ``ends`` is true, the load is then stopped and the outstanding replies are counted, so that no slow request
-        is missed. Otherwise the load continues, so every client is busy for the whole period. That is needed for an
-        accurate throughput when requests take long.
+        If ``ends`` is true, the load is then stopped, and the requests in flight are awaited and counted, so that no
+        slow request is missed. If it is false, the load keeps running, so every client is busy for the whole measured
+        period. That gives a more accurate throughput when requests take long.
         """
         before_s = self.cpu_s()
         own_s = time.process_time()
@@ -185,7 +189,10 @@ def _leaderships(table: Table) -> set[tuple[int, str]]:
 
 
 def unevenness(table: Table, nodes: Sequence[str]) -> dict[str, int]:
-    """Return the maximum minus the minimum of slots per group, of replicas per node, and of leaderships per node."""
+    """Return how unevenly the shard table spreads slots over groups, and replicas and leaders over nodes.
+
+    Each of the three values is the largest count minus the smallest.
+    """
 
     def at_nodes(pairs: Iterable[tuple[int, str]]) -> list[int]:
         counts = Counter(name for _, name in pairs)
@@ -208,7 +215,11 @@ def moved_slots(before: Table, after: Table) -> list[int]:
 
 
 def moves(before: Table, after: Table, newcomer: str) -> dict[str, int]:
-    """Count the replicas and leaderships that ``newcomer`` took over, and all other moves between the tables."""
+    """Count what has moved between the shard tables ``before`` and ``after``, when the node ``newcomer`` joined.
+
+    The result has the numbers of replicas and of leaderships that moved to that node, and the number of all other
+    moves.
+    """
     replicas = [name for _, name in _replicas(after) - _replicas(before)]
     leaderships = [name for _, name in _leaderships(after) - _leaderships(before)]
     others = sum(name != newcomer for name in replicas + leaderships) + len(moved_slots(before, after))

@@ -37,7 +37,7 @@ class ZooKeeperNodes(AdaptedNodes):
             return False
 
     def holds(self, address: str, key: str) -> bool:
-        """Return whether this server has the key, by a session with that server."""
+        """Return whether this server has the key, by reading it in a new session with that server."""
         try:
             return _ask(address, self.dialect.get(key, NONE).body, STATUS_S) == OK
         except (OSError, ValueError):

@@ -202,9 +202,10 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return answered
 
     def _ended(self, stream: int, *, is_reset: bool) -> tuple[int, ...]:
-        """End a stream, and return its item for the result of ``feed``: the request's send time, or FAILED.
+        """End an HTTP/2 stream. Return a tuple with its request's send time, or with FAILED if the request failed.
 
-        The result is empty if the stream has already ended, as when a reset follows the trailers.
+        The tuple is empty if the stream has already ended, as when a reset follows the trailers. ``feed`` concatenates
+        these tuples into its result.
         """
         if (sent_ns := self._calls.pop(stream, None)) is None:
             return ()

@@ -1,8 +1,8 @@
 """HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. No I/O.
 
-It does not build on ``generators.link``, for two reasons. First, a ``Wire`` must not own a socket, so that one loop can
-drive all systems' protocols alike. Second, a ``Link`` makes four Python calls for each reply, whereas this module makes
-one.
+This module does not reuse the testbed's other HTTP client, ``generators.link.Link``, for two reasons. First, a ``Link``
+owns its socket. A ``Wire`` must not, so that the same I/O loop can drive all systems' protocols. Second, a ``Link``
+makes four Python calls for each reply, whereas this module makes one.
 """
 
 from __future__ import annotations

@@ -13,7 +13,10 @@ from dkv_harness.generators.dialects import Pairs, Request
 
 
 class NatsDialect:
-    """A ``dialects.Dialect`` for NATS. A request's path is the subject; the keys of ``traffic`` need no escaping."""
+    """Builds the benchmark's requests for NATS. Implements ``dialects.Dialect``.
+
+    A request's path is the NATS subject. The benchmark's keys are valid in subjects, so they are not escaped.
+    """
 
     def __init__(self, stream: str) -> None:
         self._stream = stream

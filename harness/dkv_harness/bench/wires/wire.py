@@ -1,8 +1,8 @@
-"""A wire is the client-side protocol state of one connection with many requests in flight. Pure.
+"""Defines ``Wire``, the client-side protocol state of one connection with many requests in flight. No I/O.
 
-``closed_loop`` does its I/O. Invariant: all costly encoding is done by ``prepare``, before the load, and ``send`` and
-``feed`` handle a whole socket write or read per call. So even in Python, a request costs about a microsecond plus the
-system calls.
+The load generator ``closed_loop`` does the socket I/O. Invariant: all costly encoding is done by ``prepare``, before
+the load starts. Each call of ``send`` or ``feed`` handles all requests of one socket write or read. So even in Python,
+a request costs about a microsecond plus the system calls.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Wire(ABC, Generic[Prepared]):
 
     def __init__(self, address: str, number: int) -> None:
         self.replies = 0
-        """The number of replies received that the server's own counter must also include."""
+        """The number of replies received so far, for comparison with the server's own request counter."""
         self._pending = b""
         """Bytes to send with the next requests: the handshake, or the answer to a ping."""
         self._sent_ns: deque[int] = deque()
@@ -41,7 +41,10 @@ class Wire(ABC, Generic[Prepared]):
 
     @abstractmethod
     def send(self, requests: Sequence[Prepared], now_ns: int) -> bytes:
-        """Return the bytes to write for these requests. Call it after every ``feed``, even with no requests."""
+        """Return the bytes to write for these requests.
+
+        Call this after every ``feed``, even with no requests, because the protocol may have bytes of its own to send.
+        """
 
     @abstractmethod
     def feed(self, data: bytes) -> list[int]:

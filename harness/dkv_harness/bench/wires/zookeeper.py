@@ -17,7 +17,10 @@ EXISTING = re.compile(r"k\d+")
 
 
 class ZooKeeperDialect:
-    """A ``dialects.Dialect`` whose bodies are ZooKeeper packets. A linearizable read is two: a sync and a getData."""
+    """Builds the benchmark's requests as ZooKeeper packets. Implements ``dialects.Dialect``.
+
+    A linearizable read consists of two packets: a sync and a getData.
+    """
 
     def set(self, key: str, value: str, *, anywhere: bool = False) -> Request:
         return Request("", jute.set_data(key, value) if EXISTING.fullmatch(key) else jute.create(key, value))
@@ -35,7 +38,11 @@ def creations(pairs: Pairs) -> Request:
 
 
 class ZooKeeperWire(Wire[tuple[bytes, int]]):
-    """One session. A prepared request is its packets and their number. ``replies`` counts packets, like the server."""
+    """The protocol state of one ZooKeeper session.
+
+    A prepared request is a pair: the bytes of its packets, and the number of packets. ``replies`` counts packets and
+    not requests, because the server's counter does so too.
+    """
 
     farewell = jute.close()
 

@@ -30,19 +30,20 @@ dkv counts a voter as alive for 2 s after its last answer.
 """
 ELECTIONS_MAX = 4
 JOIN_S = 2.0
-"""The extra time that a node's join gets before it is stopped.
+"""The extra time that a node's join may take before it is interrupted, compared with other Raft activities.
 
-Any other activity is stopped after ELECTIONS_MAX election timeouts, however far it has got.
+Other activities are interrupted after at most ELECTIONS_MAX election timeouts, however far they have got.
 """
 NOT_FELT = "no majority had served since a fault began, so a leader need not have noticed it before a removal"
 SPARE_NAMES = 2
-"""The number of unused node names that are reserved for restoring the cluster's size when an episode is healed.
+"""The number of unused node names that are reserved for restoring the cluster's size at the end of an episode.
 
-Each new node needs a new name, so a long run uses the names up. From then on its steps no longer change the members.
+Each new node needs a new name, and the supply is limited. When only this many are left, the run stops making membership
+changes.
 """
 FILL_ENTRIES = 10
 FILL_ROUNDS_MAX = 8
-"""The log is filled in rounds of FILL_ENTRIES writes, until the leader has trimmed it."""
+"""The maximum number of batches of FILL_ENTRIES writes that are sent to make the leader trim its log."""
 HARMLESS_TO_CHUNKS = (Obstacle.CUT, Obstacle.DUPLICATE, Obstacle.SLOW_DISK)
 CHUNK_DELAY_SHARE = 0.7
 """The delay of each snapshot chunk, as a fraction of the election timeout. It is just too short to cause a retry."""
@@ -89,9 +90,7 @@ class ActivityRun:
     # ---- an activity that is interrupted
 
     async def interrupt(self) -> None:
-        """Start the activity, and cut all links once it has reached the stage that the step specifies. They
-        stay cut.
-        """
+        """Start the step's Raft activity, and cut all links when it reaches the planned stage. The links stay cut."""
         context = self._context
         step = self._step
         await self._prepare()
@@ -121,10 +120,11 @@ class ActivityRun:
 
     @asynccontextmanager
     async def _slow_snapshot(self) -> AsyncIterator[dict[Link, Shape]]:
-        """Yield the link settings that delay a snapshot's chunks, and record that as a fault.
+        """Yield link settings that delay each chunk of a snapshot transfer, and record the delay as a fault.
 
-        Nothing is delayed if the step's own fault already slows the snapshot down. A small snapshot takes milliseconds,
-        so without a delay the links would always be cut after it has finished.
+        The delay makes it possible to interrupt the transfer. A small snapshot takes milliseconds, and would otherwise
+        always be complete before the links are cut. No delay is added if the step's own fault already slows the
+        transfer.
         """
         step = self._step
         experiment = self._context.experiment
@@ -141,10 +141,10 @@ class ActivityRun:
         life.note_healed()
 
     async def _prepare(self) -> None:
-        """Bring the cluster into the state that the step's activity needs.
+        """Bring the cluster into the state that the step's Raft activity needs.
 
-        An election and a snapshot each need one node to be unavailable, and a minimal majority cannot spare one. So the
-        other nodes' faults are healed first.
+        To trigger an election or a snapshot, one node must be made unavailable. If the faults of earlier steps
+        remained, that would leave no majority. So these faults are healed first.
         """
         activity = self._step.activity
         if activity is Activity.ELECTION:
@@ -180,9 +180,10 @@ class ActivityRun:
         await asyncio.sleep((self._step.stage - 1) * 2 * POLL_S)
 
     def _state(self) -> frozenset[tuple[object, ...]]:
-        """Return a summary of the healthy nodes' states, without the fields that every write changes.
+        """Return the healthy nodes' roles, terms, voters and first log indexes, which change as a Raft activity
+        proceeds.
 
-        A joining node is included once it knows the list of voters.
+        Fields that every write changes are left out. A joining node is included once it knows the list of voters.
         """
         statuses = [self._view.fresh[node] for node in self._context.healthy if node in self._view.fresh]
         return frozenset((its.role, its.term, its.voters, its.first_index) for its in statuses if len(its.voters) > 1)
@@ -221,9 +222,11 @@ class ActivityRun:
         context.show()
 
     async def _wait_until_noticed(self) -> float | None:
-        """Wait until the nodes' faults are NOTICE_S old, so that the leader must have noticed them. Return their age.
+        """Wait until the leader must have noticed all current faults, and return for how long it could have noticed
+        them.
 
-        Return None if no majority has served yet since one of the faults began.
+        The wait lasts NOTICE_S, counted from when a majority first served requests despite the newest fault. If that
+        has not happened yet for some fault, return None at once.
         """
         tolerated_s = self._injector.tolerated_s
         if tolerated_s.keys() != self._injector.faults.nodes.keys():
@@ -341,10 +344,10 @@ class ActivityRun:
         self._record(kind, node, lambda status: bool(status.voters) and node not in status.voters)
 
     def _record(self, kind: str, node: str, shows_change: Callable[[NodeStatus], bool]) -> None:
-        """Record a request to change the members or the leader as a fault.
+        """Log a request to change the members or the leader. It is recorded in the same way as an injected fault.
 
-        It counts as having taken effect once ``shows_change`` is true of the status of a node for which it was false
-        before.
+        ``shows_change(status)`` tests whether a node's status reflects the change. The request counts as effective once
+        this test has turned from false to true for some node.
         """
         view = self._view
         witnesses = [name for name, status in view.known.items() if not shows_change(status)]

@@ -35,16 +35,20 @@ class FaultLog:
         return life
 
     def request(self, kind: str, node: str, evidence: Evidence) -> None:
-        """Record a request to change the members or the leader.
+        """Record a request to change the members or the leader, in the same way as an injected fault.
 
-        ``evidence`` detects whether it took effect, which counts until ``probe_requests`` is called.
+        ``evidence`` is a function that checks whether the change has taken effect. An effect is recorded only if it is
+        seen by the time that ``probe_requests`` is called.
         """
         life = self.begin(kind, [node], "requested")
         life.note_healed()
         self._requests.append((life, evidence))
 
     async def look_at_requests(self) -> None:
-        """Record which of the requested changes have begun to take effect, before a new leader can undo them."""
+        """Check which of the requested changes of members or leader have begun to take effect, and record that.
+
+        This must be done promptly, because a new leader may undo a change.
+        """
         for life, evidence in self._requests:
             await life.look(evidence)
 

@@ -1,4 +1,6 @@
-"""``Faults`` is the whole state of an episode's faults, from which the state of each link and disk follows. No I/O."""
+"""``Faults`` describes all faults that are active in an episode, and derives each link's and disk's settings.
+No I/O.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +16,9 @@ from dkv_harness.interfaces import Link, Shape
 
 DROPPED = Shape(loss=1.0)
 HELD = Shape(delay_s=60.0)
-"""The link setting that holds messages back, using the longest delay that a node's fault hook accepts.
+"""The link setting that holds messages back, by giving them the longest delay that a node's fault injection accepts.
 
-The messages arrive when the setting is removed.
+The held messages are delivered when the setting is removed.
 """
 
 _NOT_SENDING = (NodeFault.ISOLATED, NodeFault.LATE, NodeFault.MUTE)
@@ -30,10 +32,10 @@ _DISKS: Mapping[NodeFault | None, Mapping[str, Any]] = {
 
 @dataclass(frozen=True)
 class Faults:
-    """All current faults of an episode: the faulty ``nodes``, and the link and disk settings that interrupt an
-    activity.
+    """All faults that are active in an episode: the faulty ``nodes``, and extra settings for links and disks.
 
-    If ``is_frozen`` is true, no link works, so that the nodes stay in the state in which the activity was interrupted.
+    The extra settings serve to interrupt a Raft activity, such as an election. If ``is_frozen`` is true, all links are
+    cut, so that the nodes stay in the state in which the activity was interrupted.
     """
 
     nodes: Mapping[str, NodeFault] = field(default_factory=dict)
@@ -50,9 +52,9 @@ class Faults:
     def links(self, names: Collection[str], *, can_drop: bool) -> tuple[set[Link], dict[Link, Shape]]:
         """Return the links to cut, and the settings (``Shape``) of the links that drop or delay messages.
 
-        ``can_drop`` says that the nodes can drop single messages. A link that must not work then stays connected and
-        drops all messages. So it works again at once when it is healed, whereas TCP would wait for its next
-        retransmission.
+        ``can_drop`` is true if the nodes can drop individual messages. A broken link is then not cut, but stays
+        connected and drops all messages. Such a link works again as soon as it is healed, whereas a cut link has to
+        wait for TCP's next retransmission.
         """
         links = [*itertools.permutations(names, 2)]
         cut_off = self.having(NodeFault.CUT)

@@ -11,9 +11,9 @@ from dkv_harness.survey.status import NodeStatus
 
 UNSETTLED = "the healed cluster did not come to rest, which ended the episodes"
 BOUNDS = 2
-"""The time allowed for healing an episode, as a multiple of the time allowed for a recovery.
+"""The time limit for healing the cluster after an episode, as a multiple of the time limit for a recovery.
 
-Healing takes longer because it may include a removal and a join.
+Healing gets more time because it may have to remove one node and add another.
 """
 
 
@@ -25,7 +25,7 @@ class Healing:
         self._last_index: int | None = None
         """The log index that all nodes must apply before the cluster counts as healed.
 
-        It is recorded once, because under load the nodes are never at the same index.
+        It is fixed once and not updated, because under load the nodes never all reach the newest index.
         """
 
     async def run(self) -> bool:
@@ -65,10 +65,10 @@ class Healing:
         return False
 
     def _unfinished_removals(self, leader: NodeStatus) -> list[str]:
-        """Return the nodes whose removal was requested, and has to be completed before the cluster is healed.
+        """Return the nodes whose removal was requested, and has to be completed before the cluster counts as healed.
 
-        In a sharded cluster this includes nodes that still vote, because it keeps its replicas off a node for a minute
-        after a failed request to remove that node.
+        A node that is still a voter can normally just stay. In a sharded cluster it is included anyway, because after a
+        failed removal the cluster gives that node no replicas for a minute.
         """
         asked = [node for node in self._world.system.nodes if node in self._world.leaving]
         return [node for node in asked if node not in leader.voters or len(leader.groups) > 1]

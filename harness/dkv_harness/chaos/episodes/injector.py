@@ -1,4 +1,6 @@
-"""``Injector`` brings the real nodes from one state of ``Faults`` to the next, and records each fault."""
+"""``Injector`` injects and heals faults on the real nodes until they match a given ``Faults``, and records
+each fault.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +26,19 @@ from dkv_harness.faults.plan.steps import NodeFault
 from dkv_harness.faults.world import World
 
 LINKS_OWNER = 0
-"""The number under which the episodes' link faults are kept in ``World.links``. No planned fault has it."""
+"""The fault number under which the episodes register their link faults in ``World.links``.
+
+It cannot collide with the number of a fault in the plan.
+"""
 SLOW_CLOCK_RATE = 0.1
 
 
 class Injector:
     """Applies an episode's faults to the real nodes. ``faults`` has the faults that are currently in place.
 
-    ``kinds`` decides whether a kill is a power loss, and whether it tears writes. Invariant: a node runs unless it has
-    a fault that ends its process, or has left the cluster.
+    ``kinds`` are the enabled kinds of fault. They decide whether killing a node also simulates a power loss, and
+    whether that leaves partial (*torn*) writes. Invariant: a node runs unless it has a fault that ends its process, or
+    has left the cluster.
     """
 
     def __init__(self, world: World, view: View, log: FaultLog, kinds: Collection[str], rng: random.Random) -> None:
@@ -43,7 +49,7 @@ class Injector:
         self._loses_power = PowerLoss.name in kinds
         self.faults = Faults()
         self.joiners: set[str] = set()
-        """The nodes that are about to be started, whose links need their faults in advance."""
+        """The new nodes that are about to be started. Faults are set on their links before they start."""
         self.tolerated_s: dict[str, float] = {}
         """For each faulty node, the time at which a majority first served without it.
 
@@ -51,10 +57,12 @@ class Injector:
         """
         self._active: dict[str, list[tuple[LifeCycle, Evidence]]] = {}
         self._cut: tuple[LifeCycle, Evidence] | None = None
-        """The record and the evidence of the fault that cuts all links, while that fault is in place."""
+        """While all links are cut: that fault's record, and the function that checks whether it has had an effect."""
 
     async def apply(self, faults: Faults, restarted: Collection[str] = ()) -> None:
-        """Change to these faults, and kill and start the nodes in ``restarted``."""
+        """Inject and heal faults so that exactly ``faults`` are in place. Also kill and restart the nodes in
+        ``restarted``.
+        """
         former = self.faults
         begun = {node: fault for node, fault in faults.nodes.items() if former.nodes.get(node) is not fault}
         ended = {node: fault for node, fault in former.nodes.items() if faults.nodes.get(node) is not fault}
@@ -137,7 +145,10 @@ class Injector:
             life.note_healed()
 
     def note_crashed(self, nodes: Collection[str]) -> None:
-        """Keep these nodes down, as if they had been killed. The crash point is their recorded fault."""
+        """Record that these nodes have died at an injected crash point, and keep them down as if they had been killed.
+
+        No new fault is logged, because the crash point is already recorded as one.
+        """
         self.faults = replace(self.faults, nodes={**self.faults.nodes, **dict.fromkeys(nodes, NodeFault.KILLED)})
 
     async def start_dead(self, also: Collection[str] = ()) -> None:
@@ -184,8 +195,8 @@ class Injector:
     async def _set_links(self) -> None:
         """Apply the current faults to the links.
 
-        New cuts are added before old link settings (*shapes*) are removed, and new settings before old cuts are
-        removed. So a link that must stay broken never works in between.
+        A link can be broken either by a cut or by a setting that drops its messages (a *shape*). When it changes from
+        one to the other, the new fault is added before the old one is removed. So the link never works in between.
         """
         links = self._world.links
         names = sorted(self.joiners.union(self._view.nodes))
@@ -202,8 +213,8 @@ class Injector:
     async def _set_disks_and_clocks(self) -> None:
         """Apply the current faults to the nodes' disks and clocks.
 
-        To simulate power losses, a node keeps its writes in memory until they are flushed, so that a kill loses the
-        unflushed ones.
+        If power losses are enabled, the disks are also made volatile: a node keeps its writes in memory until they are
+        flushed, so that a kill loses the unflushed ones.
         """
         volatile = {"volatile": True, "torn": self._tearing is not None} if self._loses_power else {}
         for node in self._view.nodes:
@@ -213,10 +224,10 @@ class Injector:
 
 
 def _share_of(kill: Injection, life: LifeCycle) -> Evidence:
-    """Attribute a part of ``kill`` to one fault, since a single kill serves several faults.
+    """Credit one fault with its part of ``kill``, a single action that killed the nodes of several faults.
 
-    The fault's record ``life`` gets the torn writes at its own nodes. Return a function that checks whether the kill
-    hit any of these nodes.
+    ``life`` is the record of that fault. It is updated to list those of the fault's nodes at which the kill left a
+    partial (*torn*) write. Returns a function that checks whether the kill hit any of the fault's nodes.
     """
     own = set(life.injection.nodes)
     life.injection = replace(life.injection, torn=tuple(node for node in kill.torn if node in own))

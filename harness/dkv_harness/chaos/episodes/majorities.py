@@ -1,9 +1,9 @@
-"""Determines which sets of nodes Raft must be able to serve with, and chooses such a majority. No I/O.
+"""Determines which sets of nodes form a majority that must be able to serve, and chooses one of them. No I/O.
 
-During a membership change, nodes have different lists of voters, and any list that may still win an election counts. A
-node's list cannot win if that node's log ends before an entry that another node of the majority knows to be committed.
-So a node that has missed a join can form a majority with the new member, although its own list does not have that
-member.
+During a membership change, nodes have different lists of voters. A set must then be a majority of every list that may
+still win an election. A node's list is ruled out if that node's log lacks an entry that another node in the set knows
+to be committed. For example, a node that has missed a join can form a majority with the new member, although its own
+list does not include that member.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def has_majority_of(voters: Collection[str], nodes: Collection[str]) -> bool:
 
 
 def sure_voters(nodes: Collection[str], statuses: Statuses) -> list[str]:
-    """Return those of ``nodes`` that are voters of group 1 in every list of voters that may still win an election."""
+    """Return those of ``nodes`` that are certainly voters of Raft group 1, however a pending membership change ends."""
     lists = _current_lists(_replicas(nodes, statuses, HOME))
     return [node for node in nodes if all(node in voters for voters in lists)]
 
@@ -47,9 +47,10 @@ def bare_majorities(nodes: Sequence[str], statuses: Statuses) -> list[tuple[str,
 def choose(
     majorities: Sequence[tuple[str, ...]], statuses: Statuses, wanted: Collection[str], choice: float
 ) -> tuple[str, ...]:
-    """Select one of the majorities that have the most ``wanted`` nodes, using ``choice``, a number from 0 to 1.
+    """Select one of the ``majorities``, using ``choice``, a random number from 0 to 1.
 
-    Majorities whose nodes disagree are more likely to be selected, since they have the most to repair.
+    Only those with the greatest number of ``wanted`` nodes are considered. A majority is more likely to be selected if
+    its nodes' states differ, since Raft then has more to repair.
     """
     most = max(len(set(wanted).intersection(majority)) for majority in majorities)
     best = [majority for majority in majorities if len(set(wanted).intersection(majority)) == most]

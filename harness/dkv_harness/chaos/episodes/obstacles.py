@@ -1,4 +1,7 @@
-"""``Obstruction`` injects the fault (*obstacle*) that interrupts a step's Raft activity, and detects when it hits."""
+"""``Obstruction`` injects the fault that interrupts a Raft activity, such as an election, and detects its effect.
+
+The code calls such a fault an *obstacle*.
+"""
 
 from __future__ import annotations
 
@@ -51,9 +54,10 @@ class Obstruction:
         self._victim = subject if is_at_subject and can_be_hit else leader
         self._hits_before = 0
         self._life: LifeCycle | None = None
-        """The record of this fault, or None for ``Obstacle.CUT``.
+        """The record of this fault, or None if the fault is ``Obstacle.CUT``.
 
-        That obstacle consists only of the cut of all links that ends every interruption, which the injector records.
+        Every interruption ends with a cut of all links, which the ``Injector`` records. ``Obstacle.CUT`` adds no fault
+        to that cut, so it needs no record of its own.
         """
 
     @property
@@ -78,7 +82,7 @@ class Obstruction:
         }[self._obstacle]
 
     async def begin(self, faults: Faults) -> None:
-        """Change to these faults plus the obstacle."""
+        """Apply ``faults`` to the cluster, together with this interrupting fault."""
         context = self._context
         is_at_node = self._obstacle in (Obstacle.SLOW_DISK, Obstacle.CRASH)
         nodes = [self._victim] if is_at_node else [self._subject] if self._step.is_narrow else context.view.nodes
@@ -108,10 +112,10 @@ class Obstruction:
         return await self._hits(self._context.injector.faults) > self._hits_before
 
     async def end(self) -> bool:
-        """Remove this fault, and return whether it has had an effect.
+        """Remove this fault, and return whether it has had an effect. Call this after all links have been cut.
 
-        Messages that are held back stay held, and a node that has crashed stays down. All links are cut by now, so only
-        that cut can still have a further effect.
+        Messages that are held back stay held, and a node that has crashed stays down. The method does not wait for a
+        late effect of this fault, which the cut makes impossible. It waits only for the cut itself to have an effect.
         """
         context = self._context
         fired = self._life is not None and await self._life.probe(self._evidence, hold_s=0.0)
@@ -160,7 +164,9 @@ class Obstruction:
         await self._world.tell(self._victim, lambda node: self._world.ports.points(node, kill_at))
 
     async def _hits(self, faults: Faults) -> int:
-        """Count the messages of the step's type that were dropped or held between nodes without a fault."""
+        """Count the messages that this fault has dropped or held back, on links between nodes that have no
+        other fault.
+        """
         if self._obstacle not in (Obstacle.DROP, Obstacle.HOLD):
             return 0
         view = self._context.view

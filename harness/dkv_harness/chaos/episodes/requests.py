@@ -22,8 +22,9 @@ BURST_GAP_S = 0.003
 class Requests:
     """Sends the episodes' own reads and writes to single nodes, and records them in the history.
 
-    Each episode has keys of its own, so that the checker never has many unknown outcomes on one key. Invariant: a
-    request is never cancelled by its caller, so that its outcome reaches the history.
+    Each episode uses new keys. That limits the number of operations with an unknown outcome on one key, which would
+    slow down the linearizability checker. Invariant: a request is never cancelled by its caller, so that its outcome
+    reaches the history.
     """
 
     def __init__(self, experiment: Experiment, tasks: asyncio.TaskGroup) -> None:
@@ -36,8 +37,9 @@ class Requests:
 
     @property
     def keys(self) -> tuple[str, str]:
-        """The current episode's two keys: the one that each step's majority writes, and the one for bursts of
-        requests.
+        """The current episode's two keys.
+
+        The first is written in each step to check that the majority serves. The second is used for bursts of requests.
         """
         return f"e{self.episode}", f"e{self.episode}-burst"
 
@@ -48,7 +50,7 @@ class Requests:
         return await asyncio.shield(self._start(node, self._write(key), timeout_s))
 
     def start_read(self, node: str) -> None:
-        """Start a read, at ``node``, of the key that the last majority wrote. Do not wait for the answer."""
+        """Start a read at ``node`` of the key that was last written to check a majority. Do not wait for the answer."""
         self._start(node, self._read(self.keys[0]), 2 * TIMEOUT_S, is_retried=False)
 
     def start_burst(self, leader: str, readers: Sequence[str], count: int) -> None:

@@ -1,6 +1,6 @@
-"""Checks that a restart does not undo the truncation of a log.
+"""Checks that entries which a follower has truncated from its log do not reappear after a restart.
 
-A log is seldom truncated, and soon grows again, so random restarts would hardly ever occur in that state.
+Random restarts would hardly ever test this, because a log is seldom truncated and soon grows again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,9 @@ async def check_restart(context: Context, node: str) -> None:
 
 
 async def _status_at_rest(context: Context, node: str) -> NodeStatus | None:
-    """Return the node's status once two polls agree on its log, and that log is on its disk."""
+    """Wait until the node's log is the same in two polls and is flushed to disk. Return its status, or None on a
+    timeout.
+    """
     last_index = None
     for _ in range(POLLS_MAX):
         await context.view.poll_again()

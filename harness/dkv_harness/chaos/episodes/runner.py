@@ -40,15 +40,19 @@ from dkv_harness.workloads.side_client import RunContext, SideClient
 
 FILE = "episodes.txt"
 LAST_STEP = "last_step"
-"""The key in a verdict's statistics of the number of the last step that was begun."""
+"""The key under which a verdict's statistics store the number of the last step that was begun."""
 ELECTION_S = 1.0
 """The election timeout that is assumed for a store that does not report its own."""
 ONSET_S = 0.2
-"""The duration of the first phase of a gradual fault: enough for a slow flush, or to hold back some messages."""
-SLOWING_DISK = {"fsync_delay_s": 0.11}
-"""The setting that slows a disk down before it hangs.
+"""How long a gradual fault stays in its mild first phase, such as a disk that is slow before it hangs.
 
-dkv considers a disk slow after one flush of more than 0.1 s, and a flush of 0.15 s could start an election.
+This is enough time for one slow flush, or to hold back some messages.
+"""
+SLOWING_DISK = {"fsync_delay_s": 0.11}
+"""The disk setting for the phase in which a disk is slow, before it hangs completely.
+
+The delay is just above 0.1 s, because dkv considers a disk slow after one flush of more than that. It is below 0.15 s,
+because such a flush could start an election.
 """
 TRICKLE = Shape(rate_bytes_s=4000)
 TRICKLE_READS = 5
@@ -57,9 +61,10 @@ NO_CHOICE = "the nodes that can be started are no majority"
 
 
 class EpisodeRunner(SideClient):
-    """Runs the episodes until the plan's time is up, or until the first violation of its own checks.
+    """Runs the episodes until the plan's time is up, or until one of the episodes' own checks is violated.
 
-    With ``keep_going`` a violation ends only its episode, and the first one of each check is reported.
+    With ``keep_going``, a violation ends only the current episode. Only the first violation of each check is then
+    reported.
     """
 
     def __init__(self, experiment: Experiment, episodes: Episodes, *, keep_going: bool) -> None:
@@ -167,7 +172,8 @@ class EpisodeRunner(SideClient):
     def _choose_majority(self, step: Step, first: Sequence[str], wanted: Sequence[str]) -> Sequence[str] | None:
         """Choose the minimal majority that must serve in this step, or return None if there is none.
 
-        The candidates are ordered by their roles, so that the same ``step.choice`` has the same effect in a replay.
+        The candidate nodes are ordered by role and not by name. So the random number ``step.choice`` selects nodes with
+        the same roles when the run is replayed.
         """
         nodes = [node for node in dict.fromkeys([*first, *self._view.nodes]) if node in self._view.known]
         possible = majorities.bare_majorities(nodes, self._view.known)
@@ -179,7 +185,7 @@ class EpisodeRunner(SideClient):
         return majorities.choose(possible, self._view.known, wanted, step.choice) if possible else None
 
     async def _leave_only(self, majority: Sequence[str], step: Step) -> None:
-        """Heal the majority. The other nodes keep their faults, or get new ones."""
+        """Make ``majority`` the only healthy nodes: heal them, and give a fault to every other node that has none."""
         present = self._injector.faults
         voters = {voter for node in majority for voter in self._view.known[node].voters}
         removed = self._experiment.world.leaving - voters - present.nodes.keys()
@@ -208,11 +214,11 @@ class EpisodeRunner(SideClient):
         return majority if step.restart is Restart.ALL else ()
 
     async def _begin_gradually(self, begun: Mapping[str, NodeFault], step: Step) -> dict[Link, Shape]:
-        """Start the mild phase of gradual faults, and return the links whose messages are held back.
+        """Start the mild first phase of the gradual faults in ``begun``. Return the links whose messages are held back.
 
-        A disk is slowed down before it hangs, and the messages to a node with the fault ``LATE`` are held back. A dkv
-        node flushes a slow disk in a thread, and so stays responsive. A sudden hang would act like a pause of the whole
-        node.
+        For the fault ``LATE``, the messages to the node are held back. For a hanging disk, the disk is slowed down
+        first. That makes a dkv node move its flushes to a thread, so it stays responsive when the disk hangs. A sudden
+        hang would block the whole node, like a pause.
         """
         nodes = self._view.nodes
         late = [node for node in begun if begun[node] is NodeFault.LATE]
@@ -248,7 +254,8 @@ class EpisodeRunner(SideClient):
     async def _read_at_faulty_nodes(self) -> None:
         """Send reads to the faulty nodes, to check that none of them returns a stale value.
 
-        A node that still believes that it is the leader might do so, also at the moment when its pause ends.
+        A node that wrongly believes that it is still the leader might return one, for example just after it was resumed
+        from a pause.
         """
         faults = self._injector.faults
         for node in faults.nodes.keys() - self._view.dead:
@@ -305,9 +312,10 @@ class EpisodeRunner(SideClient):
         return tuple(f"{node} {fault}" for node, fault in self._injector.faults.nodes.items())
 
     def statistics(self, made: Sequence[Check]) -> dict[str, Any]:
-        """Return the number of the last step, and the episodes' report from the episode of the first violation on.
+        """Return the statistics for the verdict: the number of the last step, and the text log of the episodes.
 
-        This first adds the violations among the checks ``made`` to the report, so call it only once.
+        The log starts at the episode with the first violation. This method also inserts the violations among the checks
+        ``made`` into the log, so call it only once.
         """
         first_s = self._experiment.clock()
         for check in made:
@@ -322,7 +330,9 @@ class EpisodeRunner(SideClient):
         return {LAST_STEP: self._last_step, STEPS: self._story.lines_since(first_s)}
 
     def _occurrences(self, violation: Check) -> list[tuple[float, str]]:
-        """Return the violation's time and sentence, or those of each crash that it names."""
+        """Return a (time, message) pair for a violation. If the violation lists several crashes, return a pair for
+        each.
+        """
         now_s = self._experiment.clock()
         if violation.name != checks.CRASHES:
             return [(now_s if violation.time_s is None else violation.time_s, violation.sentence)]

@@ -1,7 +1,7 @@
 """Checks that a majority serves requests while the other nodes keep their faults.
 
-Time counts towards the time limit only while all nodes of the majority answer status requests. So an overloaded machine
-causes no violation. The check is then skipped, and counted as skipped.
+The check has a time limit, whose clock runs only while all nodes of the majority answer status requests. So an
+overloaded machine cannot cause a violation. If the nodes stay unresponsive, the check is reported as skipped.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from dkv_harness.systems import registry
 TIMEOUTS_S = (0.25, 5.0)
 """The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""
 COUNTED_S_MAX = 1.5
-"""The maximum time that one poll counts towards the majority's time limit. A hung node delays a poll by a second."""
+"""The maximum time that one poll of the nodes adds to the clock of the majority's time limit.
+
+It allows for a hung node, which delays a poll by a second.
+"""
 LEADER_POLLS = 30
 """How many times to poll for a leader before sending a request anyway: about a second, or several elections."""
 NO_MAJORITY = "the voters changed, so that the chosen nodes were no majority"
@@ -90,8 +93,8 @@ class Service:
     async def _serve(self) -> None:
         """Send reads and then a write to the majority, retrying each until it succeeds.
 
-        The reads come first, because a write may unblock a cluster that is stuck, and would hide the loss of an earlier
-        write.
+        The reads come first, because the write could hide two kinds of bug. It may unblock a cluster that is stuck, and
+        it overwrites the value that would reveal a lost earlier write.
         """
         requests = self._context.requests
         key, burst_key = requests.keys
@@ -106,8 +109,8 @@ class Service:
     async def _at_any(self, what: str, request: Callable[[str, float], Awaitable[bool]]) -> None:
         """Retry a request until a node of the majority serves it.
 
-        It goes to the leader if that is in the majority. Otherwise it goes to the majority's nodes in turn, because a
-        faulty node outside the majority may still be a working leader.
+        If the leader is in the majority, the request goes to the leader. Otherwise it goes to each node of the majority
+        in turn. It does not wait for a new leader, because the faulty leader may still be able to serve through them.
         """
         for attempt, timeout_s in enumerate(_timeouts_s()):
             nodes = self._voters() or self._majority
@@ -144,8 +147,8 @@ class Service:
     def _check_voters(self, began_s: float) -> None:
         """Raise Violation if the nodes' lists of voters are inconsistent.
 
-        A node with a wrong list serves normally until it has to count a majority. It would also mislead the choice of
-        the next step's majority.
+        Requests alone would not reveal this, because a node with a wrong list serves normally until it has to count a
+        majority. A wrong list would also make the next step choose a wrong majority.
         """
         experiment = self._context.experiment
         for check in equal_voters([*experiment.world.survey.samples.values()], experiment.observer.onsets):

@@ -18,7 +18,8 @@ DEFAULT_ELECTION_S = 0.6
 CHECKPOINT_ENTRIES = 40
 """The number of log entries between checkpoints in runs with episodes.
 
-A few dozen extra writes then cause a checkpoint and a snapshot, but a step without such writes seldom does.
+It is low enough that a step can force a checkpoint and a snapshot with a few dozen extra writes. It is high enough that
+other steps seldom trigger one.
 """
 SNAPSHOT_CHUNK_BYTES = 1024
 """The size of a snapshot's chunks in runs with episodes. It is so small that even a small snapshot has several."""
@@ -30,7 +31,7 @@ SIZES_BYTES = {
     "keep_bytes": (4096, 32 * 1024),
     "catch_up_bytes": (4096, 64 * 1024),
 }
-"""The values from which ``small_limits`` draws each of the nodes' size limits.
+"""The candidate values for each of the nodes' size limits, from which ``small_limits`` picks at random.
 
 For scale, a log entry has about 100 bytes, and a commit takes 8 KiB of the journal.
 """
@@ -67,11 +68,13 @@ def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
 def small_limits(
     seed: int, cluster: ClusterSpec, given: Mapping[str, int | str], *, has_load: bool
 ) -> dict[str, int | str]:
-    """Draw small size limits, so that a few writes exercise the code paths of a large store.
+    """Choose small random size limits for the nodes, so that a few writes exercise the code paths of a large store.
 
-    These paths include full flow-control windows, new segments and scrubs. The settings in ``given`` are the user's,
-    and are left out of the result. A node refuses a window that is smaller than an append, so if only one of the two is
-    given, the other is adjusted to it.
+    Examples are a full flow-control window, a new segment file, and a scrub of the log's files.
+
+    ``given`` has the settings that the user chose, which are left out of the result. A node refuses a flow-control
+    window that is smaller than the size limit of an append. So if the user chose only one of these two, the other is
+    adjusted to fit.
     """
     rng = random.Random(f"dkv-episodes {seed} limits")
     factor = LOAD_FACTOR if has_load else 1

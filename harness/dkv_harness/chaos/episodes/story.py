@@ -42,7 +42,10 @@ class States:
 
     @classmethod
     def at(cls, time_s: float, samples: Iterable[NodeSample]) -> States:
-        """Return the states up to the first poll from ``time_s`` on, which may be the one that found a violation."""
+        """Return the nodes' states as of the first poll at or after ``time_s``.
+
+        That poll is included because it may be the one that found a violation at ``time_s``.
+        """
         states = cls()
         last_s: float | None = None
         for sample in samples:
@@ -125,9 +128,9 @@ class Story:
         return "".join(f"{line}\n" for entry in self._entries for line in entry.lines)
 
     def lines_since(self, time_s: float) -> list[str]:
-        """Return the report's lines from the episode that ran at ``time_s`` on, up to LINES_MAX.
+        """Return up to LINES_MAX lines of the episodes' log, starting with the episode that was running at ``time_s``.
 
-        Every violation is included, even outside these limits.
+        Lines about violations are always included, even if they are earlier or beyond LINES_MAX.
         """
         first_s = max((began_s for began_s in self._episodes_s if began_s <= time_s), default=0.0)
         lines: list[str] = []
@@ -151,6 +154,9 @@ def names(nodes: Collection[str]) -> str:
 
 
 def actions(faults: Mapping[str, NodeFault], begun: Collection[str]) -> list[str]:
-    """Return a phrase for each fault: as just injected if its node is in ``begun``, and otherwise as continuing."""
+    """Return a phrase for the report about each node's fault.
+
+    The faults of the nodes in ``begun`` are described as just injected, and the others as continuing.
+    """
     new = [ACTIONS[faults[node]].format(node) for node in begun]
     return new + [f"{node} {fault}, as before" for node, fault in faults.items() if node not in begun]

@@ -19,10 +19,12 @@ POLL_S = 0.03
 
 
 class View:
-    """``fresh`` has the status of the nodes that answered the last poll, and ``known`` each node's latest one.
+    """The latest known status of each node, as the episodes see it.
 
-    ``dead`` are the nodes without a process, and ``gone`` those of them that have exited after leaving the cluster.
-    ``former_ends`` has, for each node whose log was seen to get shorter, where that log ended before.
+    ``fresh`` has the statuses from the last poll, for the nodes that answered it. ``known`` has each node's latest
+    status, however old. ``dead`` are the nodes without a process, and ``gone`` are those of them that exited after
+    leaving the cluster. If a node's log was seen to get shorter, ``former_ends`` has the index at which it ended
+    before.
     """
 
     def __init__(self, experiment: Experiment) -> None:
@@ -54,7 +56,10 @@ class View:
         self.known = {node: status for node, status in (self.known | self.fresh).items() if node in nodes}
 
     async def poll_again(self, waited_s: float = 0.0) -> None:
-        """Pause and poll. A long wait polls less often, to leave the CPU to the nodes."""
+        """Sleep briefly, and poll the nodes again.
+
+        The sleep grows with ``waited_s``, the time that the caller has already waited, to leave CPU time to the nodes.
+        """
         await asyncio.sleep(POLL_S + waited_s / 20)
         await self.poll()
 

@@ -1,8 +1,8 @@
 """The scenarios ``restore`` and ``recover``, in which a cluster is replaced after a disaster.
 
-In both, nodes are lost under load, a new cluster is made from a backup or a survivor, and then the lost nodes return.
-The first node of the new cluster has the name and the addresses of an old node. That is the hardest case: the returning
-nodes dial it, and clients know the addresses of both clusters.
+In both, nodes are lost under load, a new cluster is made from a backup or from a surviving node, and then the lost
+nodes return. The first node of the new cluster reuses the name and the addresses of an old node. That is the hardest
+case, because the returning nodes connect to it, and clients know the addresses of both clusters.
 """
 
 from __future__ import annotations
@@ -29,9 +29,12 @@ from dkv_harness.survey.status import NodeStatus
 from dkv_harness.systems.supervised import dkv_backups
 
 SIDE_KEY = "witness"
-"""The key that each ``ProbeClient`` uses. Their operations are not part of the history."""
+"""The key that each ``ProbeClient`` reads and writes. These operations are not recorded in the run's history."""
 CANDIDATES = 4096
-"""The number of keys that ``_holders`` tries. It is enough to hit every slot (hash class of keys)."""
+"""The number of key names that ``_holders`` tries in order to find a key in each Raft group.
+
+It is enough to hit every slot (hash class of keys).
+"""
 CLIENT_S = 1.0
 """The clients' timeout. It is short, because every operation of a client whose cluster is gone takes this long."""
 
@@ -62,9 +65,10 @@ async def restore(scenario: Scenario) -> None:
 
 
 async def recover(scenario: Scenario) -> None:
-    """Lose all nodes except the fewest followers that together hold every Raft group, and recover a cluster from them.
+    """Lose most nodes, and recover a new cluster from the survivors.
 
-    The new cluster must have every write that was acknowledged before the survivors answered a linearizable read.
+    The survivors are the fewest followers that together have a replica of every Raft group. They answer a linearizable
+    read before the disaster, and the new cluster must have every write that was acknowledged before that read.
     """
     system = scenario.system
     async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
@@ -95,10 +99,10 @@ async def recover(scenario: Scenario) -> None:
 
 
 def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = None) -> Check:
-    """Check that the restored or recovered data ``copy`` is a state that the old cluster had while the copy was taken.
+    """Check that ``copy``, the restored or recovered data, is a state that the old cluster really had.
 
-    With a shard ``table``, each group is judged separately, because a survivor may lag further in one group than in
-    another.
+    The state must be from the period in which the copy was taken. With a shard ``table``, each Raft group is checked
+    separately, because a surviving node may lag further in one group than in another.
     """
     slots = table.slots if table else (HOME,) * SLOTS
     checks = [
@@ -112,16 +116,17 @@ def saved_state(copy: copies.Copy, writes: copies.Writes, table: Table | None = 
 
 
 def fewest_with_all(nodes: Sequence[str], groups: Collection[Collection[str]]) -> list[str]:
-    """Return the fewest of ``nodes`` that together have a replica of each group.
+    """Return the smallest subset of ``nodes`` that together has a replica of each Raft group.
 
-    ``groups`` has the nodes of each group. Some group is then left with only one replica, and so has no majority.
+    ``groups`` lists the nodes of each group. If only this subset survives, at least one group has a single replica
+    left, and so has lost its majority.
     """
     choices = (each for size in range(1, len(nodes) + 1) for each in itertools.combinations(nodes, size))
     return list(next(each for each in choices if all({*each} & {*replicas} for replicas in groups)))
 
 
 def _holders(table: Table) -> dict[str, Collection[str]]:
-    """Return one key of each group, with the nodes that have a replica of that group."""
+    """Return a mapping with one sample key for each Raft group. Its value lists the nodes that have that group."""
     keys = {table.slots[slot_of(key)]: key for key in (f"probe{number}" for number in range(CANDIDATES))}
     return {keys[group.id]: group.replicas for group in table.groups if group.id in keys}
 
@@ -145,8 +150,9 @@ class ProbeClient:
                 self.served_by.add("old" if self.client.node in old else "new")
 
     async def settle(self, scenario: Scenario, old: Collection[str]) -> None:
-        """Retry ``visit`` until the old or the new cluster answers. A client that has used neither would
-        prove nothing.
+        """Repeat ``visit`` until the old or the new cluster has answered this client.
+
+        The scenario checks that a client never switches clusters, which is only meaningful once it has used one.
         """
         async for _ in scenario.polls():
             await self.visit(old)
@@ -210,11 +216,13 @@ async def _grow_and_compare(
 async def _bring_back_lost(
     scenario: Scenario, lost: Sequence[str], first_probe: ProbeClient, *, replaces: bool
 ) -> None:
-    """Bring the lost nodes back, and check that the old and the new cluster never mix.
+    """Restart the lost nodes of the old cluster, and check that the old and the new cluster never mix.
 
-    For a while only the old cluster runs, and later only the new one, so that every client has a chance to switch to
-    the wrong one. ``replaces`` is true for a recovered cluster, in which case the old nodes must stop. A cluster that
-    was restored from a backup may run beside the old one.
+    For a while only the old cluster runs, and later only the new one. That tempts every client to switch to the wrong
+    cluster.
+
+    ``replaces`` is true if the new cluster was recovered from survivors. The old nodes must then stop when they meet
+    it. A cluster that was restored from a backup may run beside the old one.
     """
     system = scenario.system
     first_event = len(scenario.events)
@@ -256,7 +264,7 @@ async def _bring_back_lost(
 
 
 def strays(statuses: Mapping[str, NodeStatus], lost: Collection[str]) -> list[str]:
-    """Return a message for each case in which a lost node of the old cluster reports the same cluster as a new node."""
+    """Return a message for each pair of an old node (in ``lost``) and a new node that claim the same cluster id."""
     found = []
     for name, status in statuses.items():
         if name in lost or not status.cluster:

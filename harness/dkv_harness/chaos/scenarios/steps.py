@@ -1,7 +1,8 @@
 """A ``Scenario`` is the experiment of ``dkv-harness scenario``: it runs an operator's procedure under load.
 
-The procedure is a *script*, an async function to which the scenario offers steps, waits and clients. A script waits for
-conditions and never for fixed times, so it proves the same on a slow machine.
+The procedure is written as a *script*. That is an async function that uses the scenario's methods to announce steps, to
+wait and to run clients. A script waits for conditions and never for fixed times, so it tests the same things on a slow
+machine.
 """
 
 from __future__ import annotations
@@ -25,18 +26,18 @@ from dkv_harness.workloads.random_clients import RandomClients
 
 SHARES = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}
 PAUSE_S = 0.02
-"""The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
+"""Each client's pause between two operations. SHARES has the fraction of each kind of operation.
 
-The clients make about 200 operations per second, which leaves a core for starting nodes.
+With this pause the clients make about 200 operations per second, which leaves a core for starting nodes.
 """
 KEYS = 4
 KEY_OPERATIONS = 25
-"""KEYS keys are in use at a time, and after every KEY_OPERATIONS operations one of them is retired for a new one.
+"""After this many operations, one of the KEYS keys in use is replaced by a new key.
 
-A retired key is not written again, so a lost write stays visible.
+The old key is never written again, so if its last write is lost, no later write hides that.
 """
 SERVED = 100
-"""How many operations must succeed between two steps."""
+"""The number of client operations that must succeed between two steps of a scenario."""
 WAIT_S = 60.0
 POLL_S = 0.1
 STEPS = "every step worked"
@@ -99,7 +100,9 @@ class Scenario:
 
     @asynccontextmanager
     async def load(self, timeout_s: float) -> AsyncIterator[None]:
-        """Run clients against all nodes within the block. At its end, each finishes its last operation."""
+        """Run clients against all nodes during the ``with`` block. At its end, each client completes its current
+        operation.
+        """
         async with self._clients.running([timeout_s]):
             await self.served()
             yield
@@ -141,9 +144,10 @@ class Scenario:
         await asyncio.to_thread(self.system.cluster.wait_ready, [name])
 
     async def new_cluster(self) -> None:
-        """Begin to judge a new cluster, whose logs need not match the old ones. The clients switch to new keys.
+        """Tell the checks that a new cluster has replaced the old one, so its Raft logs need not match the old logs.
 
-        Revisions are still checked across both clusters: they must not fall, or an old ``cas`` could match a new value.
+        The clients switch to new keys. Revisions are still checked across both clusters. They must not decrease, or a
+        ``cas`` with a revision from the old cluster could match a different value in the new one.
         """
         observer = self._experiment.observer
         order = self._experiment.order

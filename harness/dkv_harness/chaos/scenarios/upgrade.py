@@ -20,11 +20,17 @@ from dkv_harness.systems.supervised.dkv import DkvSystem
 CLIENT_S = 5.0
 """The clients' timeout. It equals the default of dkv's client, because a user with defaults must see no error."""
 RAISED_S = 20.0
-"""The timeout for the leader to raise the feature level. It does so within a second of learning the new versions."""
+"""The timeout for the leader to raise the cluster's feature level after all nodes are upgraded.
+
+It normally does so within a second of learning the nodes' new versions.
+"""
 
 
 class Release(NamedTuple):
-    """A node's version and feature level. The level says which log entries and files all members can read."""
+    """A node's version and feature level.
+
+    The feature level determines which kinds of log entries and files may be written, because all members can read them.
+    """
 
     version: str
     feature_level: int
@@ -104,7 +110,10 @@ async def _read_release(scenario: Scenario, system: DkvSystem) -> Release:
 
 
 async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
-    """Start a fresh node of the new version and return its release, which the upgraded cluster must reach too."""
+    """Return the version and feature level that the upgraded cluster must reach.
+
+    They are found by starting a separate, fresh node of the new version.
+    """
     run_dir = RunDir(scenario.path / "reference")
     spec = ClusterSpec(nodes=1, node_command=node_command, port_offset=scenario.system.spec.port_offset)
     reference = DkvSystem(run_dir, spec)
@@ -116,10 +125,10 @@ async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
 
 
 async def _upgrade_problems(scenario: Scenario, new: Release) -> list[str]:
-    """Return what is wrong after the upgrade.
+    """Return a message for each problem after the upgrade.
 
-    All nodes must reach the new release, and the cluster must accept a transaction, which the first feature level
-    lacks.
+    All nodes must reach the new version and feature level. The cluster must also accept a transaction, because that
+    operation does not exist at the lowest feature level.
     """
     behind: dict[str, Release] = {}
     async for _ in scenario.polls(RAISED_S):

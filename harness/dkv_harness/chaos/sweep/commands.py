@@ -119,10 +119,10 @@ def _execute(
 
 
 def _leadership_transfer(path: Path) -> Callable[[str, str], Any]:
-    """Return a function that asks a leader to hand over to a target.
+    """Return a function that asks a leader to transfer its leadership to a target node.
 
-    The sweep uses the transfer to bring one of the two nodes to a crash point. That node dies on the way, so the
-    function does not wait for the transfer to finish.
+    The sweep uses a transfer to make one of these two nodes reach a crash point. That node dies during the transfer, so
+    the function does not wait for the transfer to finish.
     """
 
     def ask(leader: str, target: str) -> None:

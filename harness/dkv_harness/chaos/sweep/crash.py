@@ -1,12 +1,12 @@
-"""``CrashInjector`` crashes one node for a ``Sweep``, so that acknowledged writes survive only if that node kept them.
+"""``CrashInjector`` crashes one node for a ``Sweep``, in a way that exposes any acknowledged write that it loses.
 
 A *crash point* is a named place in dkv's code. A node that is *armed* kills itself when it gets there. With three nodes
-a crash goes like this:
+A, B and C, a crash goes like this:
 
-1. One node is cut off, so that every acknowledgement needs both of the others.
-2. One of those two, the victim, dies at its crash point.
-3. The survivor, which has all writes, is cut off. The first node, which has none of them, is reconnected.
-4. The victim is restarted. Only now can a leader be elected, and any write that the victim lost is gone.
+1. A is cut off, so that every write is acknowledged by both B and C.
+2. B, the *victim*, dies at its crash point.
+3. C, which has all writes, is cut off. A, which has none of them, is reconnected.
+4. B is restarted. Only now can a leader be elected, and any write that B has lost is lost for the cluster.
 
 With more nodes, steps 1 and 3 each cut off the largest minority.
 
@@ -32,26 +32,35 @@ from dkv_harness.workloads.node_reads import NodeReads
 SETTINGS = {"checkpoint_entries": 60, "keep_entries": 60}
 """The nodes' settings in a sweep: a checkpoint about every second, and a log that keeps about a second of entries."""
 AWAY_ENTRIES = (240, 480, 960)
-"""For how many log entries a follower is cut off so that it needs a snapshot, in successive attempts.
+"""The number of log entries that a follower is made to miss, so that it needs a snapshot.
 
-The first number is usually enough, but not while a busy disk delays checkpoints.
+There is one number for each attempt. The first is usually enough, unless a busy disk delays the leader's checkpoints.
 """
 AT_STAKE = 5
-"""How many writes must be acknowledged without the cut-off nodes before the victim's crash point is enabled."""
+"""The number of writes that the cut-off nodes must miss before a node is crashed.
+
+These writes survive only if the crashed node keeps them.
+"""
 HEALTHY_S = 20.0
 STAKE_S = 5.0
 AWAY_S = 15.0
 DEATH_S = 8.0
 INSTALL_S = 4.0
-"""The timeouts for the victim to reach its crash point: INSTALL_S when installing a snapshot, and else DEATH_S.
+"""The timeout for a node to reach a crash point in the installation of a snapshot. Other points use DEATH_S.
 
-The rarest point, in a checkpoint, is passed every second.
+The rarest of the other points is in the writing of a checkpoint, which happens every second.
 """
 BACK_S = 20.0
-"""The timeout for a restarted victim to serve. It needs a second of CPU time and an election, on a busy machine."""
+"""The timeout for a crashed node to serve again after its restart.
+
+It allows for a second of CPU time and an election on a busy machine.
+"""
 POLL_S = 0.03
 LINKS = 1
-"""The fault number under which links are cut. One number is enough, because crashes come one at a time."""
+"""The fault number under which the sweep registers its link cuts.
+
+A single number is enough, because only one crash is in progress at a time.
+"""
 
 
 @dataclass(frozen=True)
@@ -79,7 +88,10 @@ def assign_roles(crash: Crash, leader: str, nodes: Sequence[str], died: Mapping[
 
 @dataclass
 class CrashInjector:
-    """Carries out crashes. ``poll`` polls all nodes. ``elect`` asks a leader to hand over, and does not wait."""
+    """Injects a sweep's crashes, one at a time.
+
+    ``poll`` polls all nodes. ``elect`` asks a leader to transfer its leadership, without waiting for the result.
+    """
 
     world: World
     reads: NodeReads
@@ -117,10 +129,11 @@ class CrashInjector:
         return await self._until(healthy, HEALTHY_S)
 
     async def _prepare(self, crash: Crash, roles: Roles) -> None:
-        """Set up the victim's disk, cut off the nodes in ``roles.idle``, and wait for some writes that these nodes
-        miss.
+        """Prepare a crash: configure the disk of the node that will die, and make the nodes in ``roles.idle`` miss
+        writes.
 
-        For a crash while installing a snapshot, no node is cut off here, because no write then depends on the victim.
+        These nodes are cut off, and the method waits until some writes have been acknowledged without them. This is
+        skipped for a crash during the installation of a snapshot, because no write then depends on the node that dies.
         """
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
         await self.world.require_disk(roles.victim, disk)
@@ -145,7 +158,11 @@ class CrashInjector:
         return False
 
     async def _dead(self, crash: Crash, leader: str, roles: Roles) -> bool:
-        """Whether the victim is dead. If it is alive and its crash point is in voting, also trigger an election."""
+        """Whether the node that is to crash has died.
+
+        If it has not, and its crash point is in the code for voting, this also triggers an election so that it gets
+        there.
+        """
         if await self.world.dead([roles.victim]):
             return True
         if crash.point.startswith("vote."):

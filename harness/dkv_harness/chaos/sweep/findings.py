@@ -1,8 +1,8 @@
-"""The crashes of a sweep (``Crash``), their outcomes (``Finding``), and the checks and the table made of these.
+"""Defines a sweep's planned crashes (``Crash``) and their outcomes (``Finding``), and evaluates the outcomes.
 
 A sweep first crashes a node at each *crash point* (a named place in dkv's code): as leader and as follower, by a kill
-and by a power loss. Then it crashes one at the first fsync, at the second, and so on. Each crash has a name by which it
-can be repeated, such as ``append.before_commit@1/follower/power``. This module does no I/O.
+and by a power loss. Then it crashes a node at its first fsync, at its second, and so on. Each crash has a name by which
+it can be repeated, such as ``append.before_commit@1/follower/power``. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ TORN = "torn"
 
 @dataclass(frozen=True, slots=True)
 class Crash:
-    """One planned crash: a node in ``role`` dies when it passes ``point`` for the ``kill_at``-th time after arming.
+    """One planned crash: a node in ``role`` dies when it passes the crash point ``point`` for the ``kill_at``-th time.
 
-    ``how`` is KILL, POWER (which also loses all unflushed data) or TORN (which loses only a part of that).
+    The count starts when the point is enabled. ``how`` is KILL (the process dies), POWER (all unflushed data is lost
+    too) or TORN (a part of the unflushed data is lost).
     """
 
     point: str
@@ -62,9 +63,11 @@ def crash_of(key: str) -> int | None:
 def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Sequence[str]) -> list[Crash]:
     """Return the crashes of a sweep, in order.
 
-    Each point is combined with every role and every way to crash in ``hows``, except that only followers install
-    snapshots. Then come crashes at the fsyncs 1 to ``fsyncs``, each once. These cycle through the roles and the ways to
-    crash, and through TORN as well if POWER is in ``hows``.
+    First, each crash point is combined with every role and with every way to crash in ``hows``. The points in the
+    installation of a snapshot are used only for followers.
+
+    Then there is one crash at each of a node's first ``fsyncs`` fsyncs. These crashes cycle through the roles and the
+    ways to crash. If ``hows`` has POWER, they also use TORN.
     """
     ways = [(role, how) for how in hows for role in roles]
     named = [
@@ -75,7 +78,9 @@ def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Seque
 
 
 def left_out(points: Sequence[str], crashes: Sequence[Crash]) -> list[str]:
-    """Return the requested points that have no crash, because none of the requested roles passes them."""
+    """Return the requested crash points that will not be tested, because no node in the requested roles
+    reaches them.
+    """
     return [point for point in points if point not in {crash.point for crash in crashes}]
 
 
@@ -155,7 +160,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def checks(findings: Sequence[Finding], planned: int) -> list[Check]:
-    """Check that every node came back, and that all of the ``planned`` crashes happened."""
+    """Return two checks: that every crashed node served again, and that all ``planned`` crashes happened."""
     missed = [finding for finding in findings if finding.validity is Validity.UNKNOWN]
     stuck = [finding for finding in findings if finding.validity is Validity.INVALID]
     undone = planned - len(findings)
@@ -174,9 +179,10 @@ def _sentences(findings: Sequence[Finding]) -> list[str]:
 
 
 def culprit(check: Check, findings: Sequence[Finding]) -> Finding | None:
-    """Return the crash that caused a violation, or None if there were no crashes.
+    """Return the crash that caused the violation ``check``, or None if there were no crashes.
 
-    It is identified by the violation's key, or else by its time. If neither helps, the last crash is returned.
+    Each crash has its own keys, so the violation's key normally identifies it. Failing that, the violation's time is
+    used, and failing that too, the last crash is returned.
     """
     number = crash_of(check.key) if check.key else None
     by_key = [finding for finding in findings if finding.number == number]

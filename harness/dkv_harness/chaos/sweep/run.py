@@ -23,9 +23,9 @@ READ_S = 0.5
 """The timeout of one read at a node that was just restarted. A read that times out is repeated."""
 SHARES = {"write": 0.55, "read": 0.3, "cas": 0.15}
 PAUSE_S = 0.012
-"""The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
+"""Each client's pause between two operations. SHARES has the fraction of each kind of operation.
 
-The clients make a few hundred operations per second, which leaves a core for starting nodes.
+With this pause the clients make a few hundred operations per second, which leaves a core for starting nodes.
 """
 TIMEOUTS_S = (0.4, 1.0, 2.0)
 """The clients' timeouts. Some clients give up long before an election is over, and some wait until it ends."""

@@ -3,9 +3,9 @@
 The edges and the anomalies have the names from Adya's thesis. A ww edge means that a write overwrote another, wr that a
 read saw a write, and rw that a read missed a write.
 
-The history is first shrunk to a *core*: a few transactions that violate the promise by themselves. Every order of the
-core's writes then has a forbidden cycle. A cycle that needs no assumption about that order is preferred. Failing that,
-the writes are assumed to have taken effect in the order of time.
+The history is first shrunk to a *core*: a few transactions that violate the model by themselves. The history may not
+reveal the order of the core's writes, but every possible order has a forbidden cycle. If there is a cycle that does not
+depend on that order, it is reported. Otherwise the writes are assumed to have taken effect in chronological order.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ RW = "rw"
 PROCESS = "process"
 REALTIME = "realtime"
 CORE_MAX = 40
-"""The maximum size of a *core* (transactions that violate the model by themselves) that is searched for a cycle.
+"""A set of transactions that violates a consistency model is searched for a cycle only if it has at most this many.
 
 Comparing all pairs of this many transactions takes a second or two.
 """
 CORES_MAX = 20
-"""How many *cores* (small sets of transactions with a violation) are compared to find the shortest cycle.
+"""The number of different small violating sets of transactions (*cores*) that are tried, to find the shortest cycle.
 
-Finding each costs about as much as the verdict did.
+Finding each set takes about as long as checking the whole history did.
 """
 ASSUMED = "the history does not tell the order of all writes, but every other order has a cycle too"
 
 
 class Dependency(NamedTuple):
-    """An edge of a cycle: ``before`` must precede ``after``, for the reason in ``kind``.
+    """An edge of a dependency cycle: transaction ``before`` must precede ``after``, for the reason in ``kind``.
 
-    ``words`` describe the read that causes the edge. The edge is ``assumed`` if it rests on an order of writes that no
-    read revealed.
+    ``words`` is a description of the read that causes the edge. ``assumed`` is true if the edge relies on an order of
+    writes that was assumed, because no read revealed it.
     """
 
     before: Transaction
@@ -72,7 +72,10 @@ class Anomaly:
 
     @property
     def legend(self) -> str:
-        """The sentences that say what T1, T2, … are. They are appended to ``sentence`` if the cycle is not drawn."""
+        """The text that says which operation each of the labels T1, T2, … stands for.
+
+        It is appended to ``sentence`` if no drawing of the cycle is shown.
+        """
         operations = (each.before.operation for each in self.cycle)
         return "".join(
             f". T{number} is ‘{described(operation)}’ of process {operation.process}"
@@ -197,9 +200,9 @@ def _inferred(core: Footprints, order: Sequence[Transaction], seen: Sequence[Dep
 
 
 def _shortest(firsts: Sequence[Dependency], rest: Sequence[Dependency], *, adjacent: bool) -> list[Dependency] | None:
-    """Return the shortest cycle that begins with an edge of ``firsts`` and goes on with edges of ``rest``.
+    """Return the shortest cycle whose first edge is in ``firsts`` and whose other edges are in ``rest``, or None.
 
-    Only with ``adjacent`` may an rw edge follow an rw edge.
+    Two consecutive rw edges (a read that missed a write) are allowed only if ``adjacent`` is true.
     """
     leaving: dict[Transaction, list[Dependency]] = {}
     for edge in rest:

@@ -99,11 +99,11 @@ def assess(
     *,
     sessions: bool = True,
 ) -> Assessment:
-    """Judge a history by the consistency model ``asked``, and by the other models if that one does not hold.
+    """Check a history against the consistency model ``asked``. If that is violated, check the other models too.
 
-    ``judgement`` is the checker's result on linearizability. If the history's times cannot be trusted, ``time_doubt``
-    says why, and ``judgement`` then does not decide linearizability. ``sessions`` is false if the history does not say
-    which client sent which operation.
+    ``judgement`` is the result of the linearizability check. ``time_doubt`` is a reason why the history's timestamps
+    cannot be trusted, or "". If there is such a reason, ``judgement`` is not taken as the result for linearizability.
+    ``sessions`` is false if the history does not say which client sent which operation.
     """
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
     footprints = None
@@ -130,7 +130,7 @@ def assess(
 def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], steps_max: int) -> PromiseVerdict:
     """Check operations against the consistency model ``asked``, which must be weaker than linearizability.
 
-    The operations are not assumed to be linearizable.
+    Unlike ``assess``, this needs no result of a linearizability check.
     """
     assert asked is not Promise.LINEARIZABLE, "standing_of is only for promises weaker than linearizability"
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
@@ -143,8 +143,8 @@ def _judge_weaker(
 ) -> Footprints | None:
     """Record in ``found`` the results for the consistency models that are weaker than linearizability.
 
-    Return the history's read and write sets (``Footprints``), or None if they cannot be derived. The weakest model is
-    judged first, so that each is reported with the most serious anomaly that violates it.
+    Returns the history's read and write sets (``Footprints``), or None if they cannot be derived. The weakest model is
+    checked first. Its violation is the most serious, and is then also reported for the stronger models.
     """
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
     if model.name == BANK.name:

@@ -22,7 +22,7 @@ from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import WIDE
 
 SOURCES_MAX = 5_000_000
-"""The most pairs of a read and a write that may be its source. Comparing that many takes seconds."""
+"""The limit on the number of (read, write that it may have seen) pairs in a history. This many take seconds."""
 ABORTED = "G1a (aborted read)"
 INTERMEDIATE = "G1b (intermediate read)"
 GARBAGE = "garbage read"
@@ -43,8 +43,9 @@ REASONS = {
 class Read:
     """A transaction's read of one key.
 
-    The value was written by one of ``sources``, where None stands for the initial value. A read of a list also shows
-    the appends of the ``earlier`` transactions. ``words`` describe the read for an explanation.
+    ``sources`` are the transactions that may have written the value, with None for the initial value. If the value is a
+    list, ``earlier`` has the transactions that appended its earlier elements. ``words`` is a description of the read
+    for an explanation.
     """
 
     key: Any
@@ -80,9 +81,9 @@ class Footprints:
     exact: bool = True
 
     def reads(self, *, ambiguous: bool = True) -> dict[Transaction, list[Read]]:
-        """Return each transaction's reads, but only those for which every possible writer is among these transactions.
+        """Return each transaction's reads, except those whose value may come from a transaction outside this set.
 
-        The other reads are left out, so that a subset of a history has no violation that the whole does not have. If
+        If the set is only a part of a history, such reads could look like violations although they are not. If
         ``ambiguous`` is false, reads with several possible writers are left out too.
         """
         here = {None, *self.transactions}
@@ -94,7 +95,10 @@ class Footprints:
         }
 
     def versions(self) -> Iterator[tuple[Transaction, Transaction, Any]]:
-        """Yield (earlier, later, key) for the known order of appends. An unread append follows all that were read."""
+        """Yield (earlier, later, key) for the transactions whose appends to ``key`` are known to be in that order.
+
+        An append that was never read comes after all appends that were read.
+        """
         here = set(self.transactions)
         chains = {key: [each for each in chain if each in here] for key, chain in self.lists.items()}
         seen = {key: set(chain) for key, chain in chains.items()}
@@ -225,7 +229,10 @@ class _Registers:
 
 
 def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
-    """Yield (whether it appends, key, element or list) for each append and each answered read of an operation."""
+    """Yield (is_append, key, value) for each append and each answered read in an operation.
+
+    The value is the appended element, or the list that was read.
+    """
     payload = operation.result if operation.known and operation.result is not None else operation.value
     for f, key, value in (payload or ()) if operation.f == "txn" else [(operation.f, operation.key, payload)]:
         if f not in READS:

@@ -12,8 +12,9 @@ Edge = tuple[int, int]
 class Graph:
     """A directed acyclic graph. ``place`` gives each node's position in the current topological order.
 
-    The first order follows ``times`` as far as ``edges`` permit. If those edges have a cycle, ``acyclic`` is false. An
-    edge that is added later carries a *reason*: a mask with a bit for each of the solver's choices that it depends on.
+    The initial order sorts the nodes by ``times``, as far as the initial ``edges`` allow. If those edges have a cycle,
+    ``acyclic`` is false. Each edge that the backtracking solver adds later has a *reason*. That is a bit mask of the
+    solver's choices on which the edge depends.
     """
 
     def __init__(self, times: Sequence[int], edges: Iterable[Edge]) -> None:
@@ -73,11 +74,11 @@ class Graph:
         del self._out[edge[0]][edge[1]], self._in[edge[1]][edge[0]]
 
     def _reach(self, first: int, between: Edge, edges: Sequence[dict[int, int]]) -> dict[int, int]:
-        """Return the nodes that are reachable from ``first``, each with the bit mask of the choices its path depends
-        on.
+        """Return the nodes that are reachable from ``first``, each with the bit mask of the solver's choices on its
+        path.
 
-        Only nodes that lie between the two ends of the edge ``between`` in the current order are visited. Paths that
-        depend on few of the solver's choices are preferred.
+        The search stays within the part of the topological order that lies between the two ends of the edge
+        ``between``. It prefers paths that depend on few choices.
         """
         low, high = self.place[between[1]], self.place[between[0]]
         found = dict[int, int]()

@@ -23,8 +23,9 @@ class Promise(StrEnum):
 
     @property
     def reads_one_state(self) -> bool:
-        """Whether, in this model, a transaction reads from one snapshot, which has every commit that is ordered before
-        it.
+        """Whether this model requires all reads of a transaction to come from one snapshot.
+
+        The snapshot must include every commit that is ordered before it.
         """
         return self in ONE_STATE
 
@@ -46,5 +47,5 @@ ISOLATIONS = (Promise.LINEARIZABLE, Promise.SERIALIZABLE, Promise.SNAPSHOT_ISOLA
 A history satisfies such a model if each of its parts does, provided that no two parts share a key.
 """
 BY_KEY = (Promise.READ_YOUR_WRITES, Promise.MONOTONIC_READS)
-"""The consistency models that require a process's order to be kept only among its operations on the same key."""
+"""The consistency models that constrain the order of a client's operations only if they are on the same key."""
 OF_SESSIONS = (Promise.SEQUENTIAL, Promise.CAUSAL, *BY_KEY)

@@ -1,15 +1,16 @@
-"""Searches for an order of commits that keeps a promise (a consistency model).
+"""Searches for an order of commits that satisfies a consistency model (a *promise*).
 
-Every promise asks for an order in which a transaction follows those that it read from, and in which no write that the
-reader had to see lies between a read and its source (the write that it saw). The promises differ in what a reader has
-to see. Under snapshot isolation a transaction has two places in the order, its snapshot and its commit, and writers of
-one key must not overlap.
+Every model has two requirements. A transaction must come after those whose writes it read. And between a read and the
+write that it saw (its *source*), there must be no other write that the reader was obliged to see. The models differ in
+which writes a reader is obliged to see. Under snapshot isolation, a transaction has two places in the order, its
+snapshot and its commit, and two writers of one key must not overlap.
 
-The solver begins with the order of time and looks for what is wrong with it. Each defect is a *demand*, which any one
-of a few new edges in the graph of dependencies would meet. The solver chooses one of these edges. If each of them would
-close a cycle, it undoes the latest choice that has a part in those cycles. To find that choice, every edge has a
-*reason*: a bit mask of the choices that it depends on. So valid means that an order was found and checked, and invalid
-means that all choices were exhausted.
+The solver starts with the chronological order, and looks for defects in it. Each defect (a *demand*) can be repaired by
+adding one of a few edges to the graph of dependencies. The solver chooses one of these edges. If each of them would
+close a cycle, it undoes the latest choice that contributed to those cycles. To find that choice, every edge has a
+*reason*: a bit mask of the choices that it depends on.
+
+The result is valid if an order was found and verified, and invalid if all choices were exhausted.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from dkv_harness.history.records import Validity
 CAUSAL_TRANSACTIONS_MAX = 50_000
 """The maximum number of transactions that are checked for causal consistency.
 
-The sets of their predecessors take some 300 MB.
+The check stores the set of predecessors of each transaction, which takes some 300 MB for this many.
 """
 CHOICES_MAX = 50_000
 """The maximum number of choices in one search.
@@ -36,17 +37,18 @@ CHOICES_MAX = 50_000
 Each added edge has a bit mask with a bit for each choice, so memory grows with the square of this number.
 """
 RIVALS_MAX = 8
-"""The maximum number of misplaced writes per read that are moved in one round of the search.
+"""The maximum number of misplaced writes that the solver moves for one read in one round.
 
-A write is misplaced if it wrongly lies between a read and the write that the read saw. Moving this many often moves the
-rest too.
+A write is misplaced if the current order puts it between a read and the write that the read saw. If there are more,
+moving this many often moves the others along with them.
 """
 
 
 class _Way(NamedTuple):
-    """One way to repair a defect of the current order (a ``_Demand``).
+    """One possible repair of a defect (``_Demand``) in the current order of commits.
 
-    It has the edge to add and, if the task is to choose which write a read saw, that write's transaction.
+    It has the dependency edge to add. If the repair decides which write a read saw, it also has that write's
+    transaction.
     """
 
     edge: Edge | None
@@ -55,11 +57,11 @@ class _Way(NamedTuple):
 
 @dataclass(slots=True)
 class _Demand:
-    """A defect of the current order of commits, which one of ``ways`` must repair.
+    """A defect in the current order of commits, which must be repaired in one of the given ``ways``.
 
-    ``reason`` is the bit mask of the earlier choices that cause the defect. If there is a ``read``, the ways choose
-    which write it saw. Once a way is chosen, ``added`` is the edge to remove when the choice is undone, and ``bit``
-    stands for the choice in such masks.
+    ``reason`` is the bit mask of the solver's earlier choices that cause the defect. If ``read`` is set, the ways are
+    the different writes that this read may have seen. After a way is chosen, ``bit`` is this choice's bit in such
+    masks, and ``added`` is the edge to remove if the choice is undone.
     """
 
     ways: list[_Way]
@@ -99,9 +101,9 @@ class Solver:
         self.graph = Graph(times, edges)
 
     def _sessions(self) -> Iterator[tuple[Transaction, Transaction]]:
-        """Yield the pairs of transactions that must keep their order because they are of one process.
+        """Yield the pairs of transactions that must stay in order because the same client issued them.
 
-        Nothing has to follow an operation of unknown outcome, because it may take effect at any later time.
+        A transaction of unknown outcome is never the first of a pair, because it may take effect at any later time.
         """
         last: dict[tuple[int, Any], Transaction] = {}
         for each in self._transactions if self._promise in OF_SESSIONS else ():
@@ -151,9 +153,10 @@ class Solver:
         return True
 
     def _take_back(self, bit: int) -> _Demand:
-        """Undo the choice ``bit`` and all choices that depend on it, and return the defect that it had repaired.
+        """Undo the solver's choice ``bit`` and all choices that depend on it. Return the defect that it had repaired.
 
-        Other later choices stay, because in a long history they concern unrelated transactions.
+        Other choices are kept even if they were made later, because in a long history they concern unrelated
+        transactions.
         """
         first = next(place for place in reversed(range(len(self._choices))) if self._choices[place].bit == bit)
         later = self._choices[first:]
@@ -271,7 +274,10 @@ class Solver:
 
 
 class _Visibility:
-    """Tracks which earlier writes each transaction has to see. Call ``learn`` in the order of commits."""
+    """Tracks which earlier writes each transaction is obliged to see under the consistency model.
+
+    Call ``learn`` for each transaction, in the order of commits.
+    """
 
     def __init__(self, promise: Promise, numbers: dict[Transaction, int]) -> None:
         self._promise = promise
@@ -296,7 +302,10 @@ class _Visibility:
             self._pasts[each] = past | 1 << self._numbers[each], reasons
 
     def reason(self, reader: Transaction, writer: Transaction, key: Any) -> int | None:
-        """Return the mask of the choices that force the reader to see the writer's write, or None if it need not."""
+        """Return None if the consistency model does not oblige ``reader`` to see the write of ``key`` by ``writer``.
+
+        Otherwise return the bit mask of the solver's choices on which this obligation depends, which may be 0.
+        """
         reading = reader.operation
         writing = writer.operation
         if self._promise is Promise.READ_YOUR_WRITES:
@@ -316,7 +325,10 @@ def _end(each: Transaction) -> int:
 
 
 def _real_time(transactions: Sequence[Transaction]) -> Iterator[tuple[Transaction, Transaction]]:
-    """Yield the pairs in which the first ended before the second began, without those that follow transitively."""
+    """Yield the pairs of transactions in which the first ended before the second began.
+
+    Pairs that follow from others by transitivity are left out.
+    """
     coming = sorted(transactions, key=lambda each: -each.operation.returned)
     latest = list[Transaction]()
     for each in transactions:

@@ -1,8 +1,8 @@
 """Describes the active faults, for ``status``, ``top``, the live web page and Locust's chart. No I/O.
 
-The nodes report which faults are active, so a fault is shown no matter which process injected it. The name of a fault
-comes from the log of the testbed's actions (``acts``), because a node cannot know whether ``isolate`` or ``partition``
-cut a link.
+The nodes report which faults are active, so a fault is shown no matter which process injected it. But a node does not
+know the command that caused a fault: for example, both ``isolate`` and ``partition`` cut links. So a fault's name is
+taken from the log of the testbed's commands (``acts``).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from dkv_harness.runtime.node_names import by_number, sides
 SPELLED_LINKS_MAX = 20
 """The maximum number of directed links that a description lists individually. Five nodes have 20 links."""
 CUT = "cut"
-"""The key under which ``Names`` stores every cut link, regardless of the subcommand that cut it.
+"""The subcommand name under which every cut link is stored in ``Names``, whichever subcommand really cut it.
 
-It is also the displayed name of a cut that no subcommand has made.
+It is also the displayed name of a cut whose command is unknown.
 """
 SHAPED = "shaped"
 """The displayed name of a link fault that is not one of ``SIMPLE_FAULTS``, such as jitter."""
@@ -30,7 +30,10 @@ SHAPED = "shaped"
 Settings = Mapping[str, Mapping[str, float]]
 """The active disk and clock faults: maps a fault setting, such as ``disk.full``, to its value on each node."""
 Names = Mapping[tuple[str, Link | str], str]
-"""Maps (subcommand, link or node) to the command name that the user typed to inject that fault."""
+"""Maps each fault to the command name that the user typed to inject it, such as ``isolate``.
+
+A fault is identified by a pair: the subcommand, and the affected link or node.
+"""
 
 _ON_LINKS = [fault for fault in SIMPLE_FAULTS if fault.part is Part.LINK]
 _ON_NODES = {fault.key: fault for fault in SIMPLE_FAULTS if fault.part is not Part.LINK}
@@ -76,8 +79,8 @@ def typed_names(acts: Iterable[Act]) -> Names:
 def settings_of(states: Mapping[str, Any], jumps_s: Mapping[str, float]) -> Settings:
     """Return the active disk and clock faults, given each node's reply from its fault injection port.
 
-    A monotonic clock keeps its offset after ``heal``, so not all of the offset is an active fault. Only the part in
-    ``jumps_s`` counts, which has the sum of each node's clock jumps since the last ``heal``.
+    ``heal`` cannot undo a jump of a monotonic clock, so the clock's reported offset may include jumps that count as
+    healed. ``jumps_s`` is used instead. It has the sum of each node's clock jumps since the last ``heal``.
     """
     settings: dict[str, dict[str, float]] = {}
     for node, state in states.items():
@@ -97,7 +100,9 @@ def settings_of(states: Mapping[str, Any], jumps_s: Mapping[str, float]) -> Sett
 
 
 def of_links(cuts: Collection[Link], shapes: Mapping[Link, Shape], names: Names) -> Iterator[ActiveFault]:
-    """Yield a fault for each set of links that have the same fault under the same name."""
+    """Yield the active link faults. Links are combined into one ``ActiveFault`` if they have the same fault
+    and name.
+    """
     for name, links in _grouped({link: names.get((CUT, link)) or CUT for link in cuts}):
         yield ActiveFault(name, f"cut: {_drawn(links, '↮', '↛')}", _ends(links))
     for fault in _ON_LINKS:
@@ -134,10 +139,10 @@ def _ends(links: Iterable[Link]) -> tuple[str, ...]:
 
 
 def _drawn(of: Collection[Link], both: str, one: str) -> str:
-    """Format links as text, such as ``n1 ↮ n2``.
+    """Format the links in ``of`` as text, such as ``n1 ↮ n2``.
 
-    Two nodes are joined by the symbol ``both`` if ``of`` has both directions between them, and otherwise by the symbol
-    ``one``.
+    If both directions between two nodes are included, they are written once, with the symbol ``both``. A single
+    direction is written with the symbol ``one``.
     """
     if len(of) > SPELLED_LINKS_MAX:
         return ", ".join(sides(of, both, one))

@@ -1,4 +1,4 @@
-"""Reads and changes the proxied connections between users' applications and the nodes, and their faults.
+"""Manages the proxy through which users' applications connect to the nodes, and the faults on those connections.
 
 Each function sends requests to the supervisor (the nodes' parent process), and may raise HarnessError.
 """
@@ -32,7 +32,7 @@ def addresses(run_dir: RunDir, name: str) -> dict[str, str]:
 
 
 def nodes_by_link(run_dir: RunDir) -> dict[str, str]:
-    """Map the addresses of all applications to the names of the members that they lead to."""
+    """Map each proxy address that any application uses to the name of the node behind it."""
     names = change(run_dir, Change()).applications
     return {link: node for name in names for node, link in addresses(run_dir, name).items()}
 
@@ -55,12 +55,18 @@ def change(run_dir: RunDir, wanted: Change) -> Outcome:
 
 
 def faults_in(state: Mapping[str, Any]) -> list[Fault]:
-    """Return the active faults in the supervisor's state. Their ``has_fired`` may be out of date."""
+    """Return the active faults between applications and nodes, as listed in the supervisor's ``state``.
+
+    Their ``has_fired`` flag may be out of date. ``active`` returns current values.
+    """
     return msgspec.convert(state.get(_FAULTS, []), list[Fault])
 
 
 def active(run_dir: RunDir) -> list[Fault]:
-    """Return the active faults. The proxy is asked only if there are any."""
+    """Return the active faults between applications and nodes, with their current state from the proxy.
+
+    The proxy is not asked if the supervisor lists no such faults.
+    """
     return change(run_dir, Change()).active if faults_in(ask(run_dir, "state")) else []
 
 
@@ -78,9 +84,9 @@ def _identity(fault: Fault) -> object:
 
 
 def warnings_about(ended: Iterable[Fault], errors: Iterable[str] = ()) -> list[str]:
-    """Return a warning for each ended fault that may have had no effect, and for each of ``errors``.
+    """Return a warning for each fault in ``ended`` that may have had no effect, and for each of ``errors``.
 
-    A fault gets a warning if it was lost because the proxy exited, or if it never affected any traffic.
+    A fault gets a warning if it never affected any traffic, or if it ended early because the proxy process exited.
     """
     texts = []
     for fault in ended:

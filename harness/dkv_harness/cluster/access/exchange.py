@@ -27,15 +27,20 @@ ADVICE_AS_COMMANDS = {
     "POST /leave to it, or transfer its leadership first": "use `dkv-harness leave`, or `dkv-harness transfer` first",
     "GET /nodes lists": "`dkv-harness status` lists",
 }
-"""Replacements for a node's error messages: advice to send an HTTP request becomes a ``dkv-harness`` command."""
+"""Text replacements for a node's error messages. They turn advice to send an HTTP request into advice to run the
+equivalent ``dkv-harness`` command.
+"""
 
 BODY_BYTES_MAX = 8 << 20
-"""The default size limit of a reply. Any status reply fits; it guards against another program on the node's port."""
+"""The default size limit of a reply. Every status reply fits.
+
+The limit protects against an endless reply from another program that has taken the node's port.
+"""
 PARALLEL_MAX = 32
 
 
 class Unanswered(Exception):
-    """Raised if no complete reply came. ``sent`` says that the request may have reached the node."""
+    """Raised if no complete reply arrived. ``sent`` is true if the request may have reached the node."""
 
     def __init__(self, why: str, *, sent: bool) -> None:
         super().__init__(why)
@@ -117,7 +122,7 @@ def _trusting(authority: str) -> ssl.SSLContext:
 class KeptConnections:
     """A thread-safe pool of idle connections, by address. Reuse saves TLS handshakes, which take milliseconds.
 
-    An address has at most as many connections as were in use at one time.
+    The pool needs no size limit: for each address, it holds no more connections than were once in use at the same time.
     """
 
     def __init__(self) -> None:
@@ -168,9 +173,10 @@ def exchange(
     kept: KeptConnections | None = None,
     bytes_max: int = BODY_BYTES_MAX,
 ) -> Reply:
-    """Send a request to ``host:port``, or to ``host:port/prefix`` if a proxy serves the node under a path.
+    """Send a request to ``address``, and return the reply.
 
-    ``timeout_s`` applies to each wait on the socket. Raises Unanswered, whose cause is the error of the connection.
+    The address is ``host:port``, or ``host:port/prefix`` if a proxy serves the node under a path. ``timeout_s`` applies
+    to each socket operation separately. Raises Unanswered, with the connection's error as its ``__cause__``.
     """
     authority, slash, prefix = address.partition("/")
     try:
@@ -210,7 +216,10 @@ def get_all(
     credentials: Caller = ANONYMOUS,
     kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
-    """GET each (address, path) in parallel, so that a paused node holds up no other. None stands for no reply."""
+    """Send a GET to each (address, path), and return the replies, with None for each request that got none.
+
+    The requests run in parallel, so that a paused node does not delay the others.
+    """
     return exchange_all(((address, "GET", path, None) for address, path in requests), timeout_s, credentials, kept)
 
 

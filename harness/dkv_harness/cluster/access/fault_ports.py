@@ -102,7 +102,7 @@ class FaultPorts:
         return self._ask("DELETE", "/faults", dict.fromkeys(healed))[1]
 
     def state(self, name: str) -> dict[str, Any]:
-        """Return the node's faults, and what they have affected. Raises Unreached."""
+        """Return a node's report of its active faults and their effects. Raises Unreached if it does not answer."""
         return dict(self._ask("GET", "/faults", {name: None})[0][name])
 
     def current(self) -> Broken:
@@ -135,8 +135,10 @@ class FaultPorts:
         return []
 
     def _unsent(self, sent: Mapping[str, Document]) -> dict[str, Document]:
-        """Return the recorded link faults of each running node in ``sent`` for which they differ from
-        ``sent[name]``.
+        """Return the recorded link faults that still have to be sent, by node name.
+
+        ``sent`` maps each node to the link faults that it has already received. The result has only those of these
+        nodes that are running and whose recorded faults differ from what they received.
         """
         recorded = self._recorded()
         running = [node["name"] for node in self._nodes() if node["running"] and node["name"] in sent]
@@ -155,9 +157,9 @@ class FaultPorts:
         return replace(understood(by_node), settings=settings_of(known, self._jumps_s(known)))
 
     def with_remembered(self, states: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the nodes' replies in ``states``, completed for the running nodes that did not reply.
+        """Return the fault state of every node, by name. ``states`` has the replies of the nodes that answered.
 
-        Such a node gets the disk and clock faults that were last recorded for it.
+        For a running node that did not answer, the disk and clock faults that were last recorded for it are used.
         """
         return {node["name"]: states.get(node["name"]) or self._remembered(node) for node in self._nodes()}
 
@@ -178,7 +180,7 @@ class FaultPorts:
                 _write_atomically(self._run_dir.node_faults(node["name"]), record)
 
     def _jumps_s(self, names: Iterable[str]) -> dict[str, float]:
-        """Return by how much each node's monotonic clock has jumped since it was last healed."""
+        """Return, for each node, the seconds by which its monotonic clock was made to jump since the last ``heal``."""
         jumps_s = dict.fromkeys(names, 0.0)
         for name in jumps_s:
             with suppress(FileNotFoundError, ValueError):  # It has not jumped, or the file is being written.
@@ -294,15 +296,18 @@ def _documents(states: Mapping[str, Any]) -> dict[str, Document]:
 
 
 def rates_of(state: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the request that gives a node's clocks the rates that they have in ``state``."""
+    """Return a request body for the fault injection port that keeps a node's clocks at their present speeds.
+
+    ``state`` is the fault state that the node has reported. A clock's ``rate`` is its speed, where 1 is normal.
+    """
     return {which: {"rate": clock.get("rate", 1.0)} for which, clock in state.get("clock", {}).items()}
 
 
 def _clocks(before: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the request body that resets a node's clocks from the state ``now`` to the state ``before``.
+    """Return the request body that resets a node's clocks from the fault state ``now`` to the state ``before``.
 
-    It restores the rates of the clocks, and the offset of the wall clock. A wall clock that has run at a wrong rate the
-    whole time keeps the offset that it has gained.
+    It restores the speed of each clock, and the offset of the wall clock. There is one exception: if the wall clock
+    already ran too fast or too slowly in ``before`` and still has an offset, that offset is left as it is.
     """
     wanted = rates_of(before)
     if "wall" in wanted:

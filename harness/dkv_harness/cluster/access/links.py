@@ -19,10 +19,10 @@ from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK
 from dkv_harness.interfaces import Link, Shape
 
 SHORT_DELAY_S = 0.005
-"""Link delays shorter than this are applied by the receiving node. The sender applies all other degradations.
+"""The threshold below which a simulated link delay is applied by the receiving node instead of the sender.
 
-The reason is that a leader flushes right after it has sent an entry, and would hold a delayed message back until that
-flush ends.
+A leader flushes its log right after it has sent an entry. If the leader applied a short delay itself, the message would
+be held back until that flush ends. Longer delays and all other degradations are applied by the sender.
 """
 Document = dict[str, dict[str, dict[str, Any]]]
 """The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
@@ -60,7 +60,7 @@ class Broken:
         return "every fault has ended" if has_others else "all link faults are cleared"
 
     def active(self) -> list[ActiveFault]:
-        """Return the faults, those of links first."""
+        """Return all active faults as one list, with the link faults first."""
         floods = [ActiveFault("flood", label, ()) for label in self.floods]
         on_links = of_links(self.cuts, self.shapes, self.names)
         return [*on_links, *of_nodes(self.settings, self.names), *floods, *self.of_applications]
@@ -96,7 +96,10 @@ def around(names: Collection[str], nodes: Collection[str]) -> frozenset[Link]:
 
 
 def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, Shape]) -> dict[str, Document]:
-    """Return the ``Document`` to send to each node. It is ``{}`` for a node whose links have no faults."""
+    """Return, by node name, the request body (``Document``) that sets the node's link faults.
+
+    The body is ``{}`` for a node whose links have no faults.
+    """
     by_node: dict[str, Document] = {node: {} for node in nodes}
 
     def tell(node: str, peer: str, direction: str, fields: Mapping[str, Any]) -> None:

@@ -25,11 +25,17 @@ from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 
 DIGESTS = "/hashkv"
 GOSSIP = "/nodes"
-"""The HTTP paths that ``survey_nodes`` can request besides ``/status``: data digests and gossip membership."""
+"""The optional HTTP paths that ``survey_nodes`` can request besides ``/status``.
+
+``DIGESTS`` returns hashes of the node's data, and ``GOSSIP`` returns the members that the node knows through gossip.
+"""
 STATUS_S = 1.0
 """The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""
 TABLE_S = 5.0
-"""The timeout for the shard table. It is long, because without the table the cluster would seem to have one group."""
+"""The timeout for fetching the shard table, which lists the cluster's Raft groups.
+
+It is long because, if the request timed out, a sharded cluster would be shown as having only one group.
+"""
 CPU_SAMPLE_S = 0.1
 """The length of the interval over which a node's CPU use is measured."""
 
@@ -87,9 +93,10 @@ def _answers_of(member: Member, replies: Mapping[tuple[str, str], Reply | None])
 
 
 def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
-    """Decode a reply of ``/status``. Return None if it is not a status, or if a field differs from ``expected``.
+    """Decode a node's reply to ``/status``, or return None if the reply is invalid.
 
-    Call it as soon as the reply arrives, because the node's clock is compared with the present time.
+    ``expected`` gives values that the reply's fields must have, such as ``pid=123``. Call this as soon as the reply
+    arrives, because it compares the node's clock with the current time.
     """
     body = body_of(reply, **expected)
     if not body:
@@ -111,7 +118,7 @@ def digest_of(reply: Reply | None) -> Digest | None:
 
 
 def shard_table(found: Survey, credentials: Caller, kept: KeptConnections | None) -> shards.Table | None:
-    """Return the leader's shard table or, without a leader, the newest one of any node."""
+    """Fetch the shard table from the leader. If there is no leader, return the newest table that any node has."""
     asked = [found.leader] if found.leader else [member for member in found.members if member.status]
     replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials, kept)
     return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
@@ -124,7 +131,7 @@ def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
 
 
 def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
-    """Return what is known of a node without asking it. ``node`` is the supervisor's record of it."""
+    """Build a ``Member`` from the supervisor's process record ``node``, without querying the node itself."""
     return Member(
         name=node["name"],
         rest=node["rest"],
@@ -148,7 +155,10 @@ def state_of(node: dict[str, Any]) -> State:
 
 
 def cpu_share(node: dict[str, Any]) -> float:
-    """Return the fraction of the time for which the node may run. It is 1 if an older supervisor does not report it."""
+    """Return the fraction of the time for which CPU throttling lets the node run.
+
+    ``node`` is the supervisor's record of the process. An older supervisor omits the value, and the result is then 1.
+    """
     return float(node.get("cpu_share", 1))
 
 

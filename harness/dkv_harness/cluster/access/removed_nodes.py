@@ -1,8 +1,8 @@
-"""Recognises nodes that were removed from the cluster but are still in the roster.
+"""Recognises nodes that were removed from the cluster but are still in the roster (the testbed's node list).
 
-That happens after ``dkv leave`` or ``dkv remove``, and when one of the testbed's own removals is interrupted. Such a
-node exits with code 0 whenever it is started. Only then is it dropped from the roster, because a user may still empty
-its data directory to let it join again.
+This happens after ``dkv leave`` or ``dkv remove``, or when a removal by the testbed is interrupted. Such a node exits
+with code 0 whenever it is started. The testbed drops it from the roster only after such an exit, because until then a
+user may empty the node's data directory to let it join again.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ A shutdown logs only a few lines.
 
 
 def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
-    """Return the stopped nodes that were once ready, but that the leader no longer lists as members.
+    """Return the stopped nodes that, according to the leader, were removed from the cluster.
 
-    Crashed nodes are left out. With ``--cluster-size``, a replaced node stays a non-voting member for a while. The
-    leader's list of learners is not used, because a removed node remains in that list for a while.
+    These are the nodes that were once ready, but that the leader no longer lists as members. Crashed nodes are not
+    included. With ``--cluster-size``, a node that was replaced stays a non-voting member for a while, so it is not
+    returned yet. The leader's list of learners is not used, because a removed node remains in that list for a while.
     """
     if survey.is_adapted or survey.leader is None or survey.leader.status is None:
         return ()

@@ -57,7 +57,10 @@ def credentials(run_dir: RunDir) -> Credentials:
 
 
 def client_credentials(run_dir: RunDir, roster: Roster) -> Credentials:
-    """Return credentials for clients. With tokens, create one that may read and write all keys, but is no admin."""
+    """Return the credentials that clients use.
+
+    If the cluster requires tokens, this creates a token that may read and write all keys but has no admin rights.
+    """
     root = credentials(run_dir)
     if not roster.tokens:
         return root
@@ -90,9 +93,10 @@ def renew(run_dir: RunDir, roster: Roster) -> None:
 
 @contextmanager
 def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
-    """Issue a certificate for the node that will be added next, if the cluster uses TLS.
+    """A context manager that issues a certificate for the next node to be added, if the cluster uses TLS.
 
-    A lock is held during the block, so that no concurrent ``add`` takes that node's name.
+    Add the node inside the ``with`` block. A lock is held meanwhile, so that a concurrent ``add`` cannot take the node
+    name for which the certificate was issued.
     """
     if not run_dir.authority.exists():
         yield

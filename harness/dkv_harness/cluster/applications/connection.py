@@ -24,7 +24,10 @@ from dkv_harness.cluster.definitions.application_faults import LOSE_REPLIES, RES
 
 _TLS_HANDSHAKE = b"\x16"
 _HUNG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
-"""The event for a socket whose other end has finished sending, even if data is unread. Only Linux has POLLRDHUP."""
+"""The poll event that means that the peer has finished sending, even if unread data remains in the socket.
+
+Only Linux has POLLRDHUP, so other systems use POLLHUP.
+"""
 _HANDSHAKE_TRIPS = 2
 """The number of one-way trips that a TCP handshake needs before a request can be sent.
 
@@ -165,7 +168,11 @@ class Connection:
 
 
 def untranslatable(address: str) -> str:
-    """Return the error message for a reply that the proxy withheld because it named the unknown ``address``."""
+    """Return the error message for a node's reply that contained an ``address`` which the proxy does not know.
+
+    The proxy does not forward such a reply, because the application could use the address to bypass the injected
+    faults.
+    """
     return (
         f"a reply named {address}, which is no node of this testbed. The application got status 502 instead, because "
         "it could go around its faults there. Add nodes only with `dkv-harness add`"
@@ -191,7 +198,7 @@ def _raise_if_hung_up(accepted: socket.socket) -> None:
 
 
 async def _first_byte(accepted: socket.socket) -> bytes:
-    """Wait for the socket's first byte, and return it without taking it. It is empty at the end of the stream."""
+    """Wait for the socket's first byte and return it without consuming it. Return ``b""`` at the end of the stream."""
     loop = asyncio.get_running_loop()
     readable = asyncio.Event()
     loop.add_reader(accepted, readable.set)

@@ -1,4 +1,4 @@
-"""The active faults of applications' links, and how they combine. No I/O."""
+"""Models the active faults between applications and nodes, and how several faults combine. No I/O."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _LABELS = {definition.name: definition.label for definition in APPLICATION_FAULT
 class Fault(msgspec.Struct):
     """A fault on the connections between an application and ``nodes``.
 
-    If ``nodes`` is None, the fault applies to all nodes, including those that join later. ``kind`` is the name of its
-    ``ApplicationFault``. Faults that are injected for a ``with`` block (``is_block``) accumulate. A fault from a
-    command replaces the faults of the same kind from earlier commands.
+    If ``nodes`` is None, the fault applies to all nodes, including those that join later. ``kind`` is the name of an
+    ``ApplicationFault``. ``is_block`` is True if the fault lasts for a ``with`` block, and such faults add up.
+    Otherwise the fault comes from a command, and replaces any fault of the same kind from an earlier command.
     """
 
     id: str
@@ -43,9 +43,10 @@ class Fault(msgspec.Struct):
 
 
 def replaced_by(new: Fault, active: Sequence[Fault], members: Sequence[str]) -> tuple[list[Fault], list[Fault]]:
-    """Return the ``active`` faults that the fault ``new`` replaces, and the parts of them that stay active.
+    """Work out what happens to the ``active`` faults when the fault ``new`` is injected.
 
-    A replaced fault stays active on those of its nodes that ``new`` does not cover.
+    Return two lists: the old faults that ``new`` replaces, and their remainders. For example, if an old fault covers n1
+    and n2 and ``new`` covers only n1, the remainder is the same old fault on n2 alone.
     """
     replaced = []
     remains = []

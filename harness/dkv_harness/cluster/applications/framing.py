@@ -1,6 +1,7 @@
 """Splits a stream of HTTP/1 messages into heads and bodies, without changing a byte. No I/O.
 
-httptools would not do: it drops the bytes of the framing, and cannot be told that a reply to HEAD has no body.
+The library httptools is unsuitable for this. It discards framing bytes such as chunk sizes, and cannot be told that a
+reply to HEAD has no body.
 """
 
 from __future__ import annotations

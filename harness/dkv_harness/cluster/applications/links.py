@@ -58,8 +58,9 @@ def destinations(roster: Roster, running: Collection[str]) -> list[Destination]:
 class Links:
     """The proxied links from the application ``name`` to all nodes. It needs a running event loop.
 
-    ``run_dir`` has the certificates. ``look_up`` returns the current nodes, and is called when a reply names an unknown
-    node. It is meant for a caller that is not notified when nodes join, and so cannot call ``follow_nodes`` in time.
+    ``run_dir`` is the directory with the certificates. Normally the owner calls ``follow_nodes`` whenever a node joins.
+    An owner that is not notified of joins passes the function ``look_up`` instead. That function returns the current
+    nodes, and is called whenever a reply contains the address of an unknown node.
     """
 
     def __init__(self, name: str, run_dir: RunDir, look_up: Callable[[], Sequence[Destination]] = tuple) -> None:
@@ -78,7 +79,9 @@ class Links:
         return {link.node.name: link.address for link in self._links.values() if link.node.is_member}
 
     def follow_nodes(self, nodes: Sequence[Destination]) -> None:
-        """Open and close ports as the nodes come and go. Raises Refused if no port is free."""
+        """Open and close proxy ports to match ``nodes``, the current list of nodes. Raises Refused if no port
+        is free.
+        """
         current = {node.address: node for node in nodes}
         for address, link in self._links.items():
             link.follow_node(current.get(address, Destination(link.node.name, address)))
@@ -177,7 +180,10 @@ class Link:
             connection.reset()
 
     def serving_context(self) -> ssl.SSLContext:
-        """Return a context with the node's newest certificate. Raises OSError if the cluster has no TLS."""
+        """Return the server-side TLS context with which the proxy poses as the node, using its newest certificate.
+
+        Raises OSError if the cluster has no TLS.
+        """
         certificate = self._run_dir.certificate(self.node.name)
         key = self._run_dir.key(self.node.name)
         return _serving_context(certificate, key, certificate.stat().st_mtime_ns)
@@ -222,7 +228,11 @@ class Link:
             await asyncio.sleep(max(0.0, next_check_at - loop.time()))
 
     async def _hold_idle_connection(self) -> None:
-        """Connect to the node, and return when it closes this connection or refuses another one. Raises OSError."""
+        """Keep an idle connection to the node open, in order to notice when the node stops listening.
+
+        Return when the node closes this connection, or when it refuses another connection from the proxy. Raises
+        OSError if the idle connection cannot be opened.
+        """
         self._must_check_port = asyncio.Event()
         with closing(_IdleConnection(on_lost=self._must_check_port.set)) as idle:
             await self.dial(idle, is_tls=False)
@@ -259,7 +269,10 @@ class Link:
 
 
 class _IdleConnection(asyncio.Protocol):
-    """A connection that sends nothing, so that the node counts no request."""
+    """A connection to a node that only detects when the node stops listening.
+
+    It sends nothing, so it does not affect the node's request counts.
+    """
 
     def __init__(self, on_lost: Callable[[], None]) -> None:
         self._on_lost = on_lost

@@ -30,9 +30,10 @@ class Outcome(msgspec.Struct):
     active: list[Fault] = []
     ended: list[Fault] = []
     errors: list[str] = []
-    """Messages about replies that the proxy withheld because it could not translate an address in them.
+    """Error messages about node replies that the proxy did not forward, because they contained an unknown address.
 
-    They cover the applications whose faults have just ended, and only the time since the last such report.
+    Errors are listed only for the applications whose faults this request has ended. Errors that were reported earlier
+    are not repeated.
     """
     refusal: str = ""
     """The reason why the proxy refused the request and changed nothing, or "" if it accepted the request."""

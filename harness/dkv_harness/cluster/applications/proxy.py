@@ -36,7 +36,7 @@ Only a ``Change`` gets a reply.
 
 
 class Proxy:
-    """The applications of one cluster, and their faults."""
+    """The state of the proxy process: the applications that connect through it, and their active faults."""
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir

@@ -24,10 +24,13 @@ _NO_LINGER = struct.pack("ii", 1, 0)
 
 
 class End(Enum):
-    """The ways in which a stream can end. A cut or delayed link holds the end back, just as it holds back data."""
+    """The ways in which a byte stream can end.
+
+    On a cut or delayed link, the end of a stream is queued and delivered late, just like data.
+    """
 
     EOF = auto()
-    """The sender has finished, but still reads."""
+    """A half-close: the sender has finished sending, but can still receive."""
     CLOSE = auto()
     RESET = auto()
 
@@ -91,7 +94,7 @@ class Side(asyncio.Protocol):
             self._transport.pause_reading()
 
     def reset(self) -> None:
-        """Reset the socket at once, whatever the faults."""
+        """Abort the connection with a TCP reset immediately, even if the link is cut or delayed."""
         transport = self._transport
         self._drop()
         if transport is not None:
@@ -157,7 +160,7 @@ class Side(asyncio.Protocol):
 
 
 def reset_on_close(sock: socket.socket | None) -> None:
-    """Make closing the socket send a reset in place of an orderly end."""
+    """Configure the socket so that closing it sends a TCP reset (RST) instead of a normal FIN."""
     if sock is not None:
         with suppress(OSError):  # It is closed already.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)

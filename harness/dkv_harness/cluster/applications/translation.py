@@ -1,9 +1,11 @@
 """Replaces the nodes' addresses in the replies of one connection with the application's proxy addresses. No I/O.
 
-Clients learn addresses only from the header ``Location``, and from JSON fields called ``rest``.
+Clients learn node addresses only from the ``Location`` header and from JSON fields called ``rest``, so only these are
+rewritten.
 
-Invariant: stored data passes unchanged. In JSON, stored keys and values are strings with escaped quotes, so they never
-look like a field. Raw values, backups and watches are not ``application/json``.
+Invariant: the user's stored data is never changed. In a JSON reply, stored keys and values are strings whose quotes are
+escaped, so their text cannot be mistaken for a ``rest`` field. Raw values, backups and watches are not searched,
+because their content type is not ``application/json``.
 """
 
 from __future__ import annotations
@@ -34,9 +36,9 @@ class Untranslatable(Exception):
 class ReplyPart(NamedTuple):
     """A part of a node's reply, with the node addresses in it replaced by proxy addresses.
 
-    ``is_preliminary`` means that the reply only precedes the actual request. That applies to a redirect, a 100
-    Continue, and the replies to the queries that dkv's clients send before a write. If such a reply were dropped, the
-    write would never reach the leader.
+    ``is_preliminary`` marks a reply that a client needs before it can send its real request. This is a redirect, a 100
+    Continue, or the reply to a query that dkv's clients send before a write. If a fault dropped such a reply, the write
+    would never reach the leader.
     """
 
     data: bytes
@@ -84,7 +86,10 @@ class Translator:
             self._requests = None
 
     def translated(self, data: bytes) -> Iterator[ReplyPart]:
-        """Add bytes from the node, and yield what the application gets. Raises NotHttp and Untranslatable."""
+        """Take bytes received from the node, and yield the reply parts to forward, with node addresses replaced.
+
+        Raises NotHttp if the bytes are not valid HTTP, and Untranslatable if they contain an unknown node address.
+        """
         for piece in self._replies.feed(data):
             ready = self._on_head(piece.data) if piece.is_head else self._on_body(piece.data)
             if ready:

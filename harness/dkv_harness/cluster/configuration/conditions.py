@@ -1,6 +1,6 @@
-"""The *conditions* of a cluster: the settings of a deployment, the delays of its links and disks, and a CPU limit.
+"""Parses and validates a cluster's *conditions*: deployment settings, link and disk delays, and a CPU limit.
 
-Unlike faults, they last as long as the cluster: every node starts with them, and ``heal`` returns to them.
+Unlike faults, conditions last as long as the cluster. Every node starts with them, and ``heal`` restores them.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from dkv.runtime import linux
 from dkv_harness.errors import UsageError
 
 PRODUCTION_QUOTA_BYTES = (1 << 30) // 3
-"""The storage quota that a node chooses by default with the 1 GiB of memory in the Kubernetes example.
+"""The storage quota of a node under ``--production``.
 
-The node derives its memory budget from the quota.
+It is the default quota of a node with 1 GiB of memory, as in the Kubernetes example. The node derives its memory budget
+from the quota.
 """
 
 DELAY_S_MAX = 0.3

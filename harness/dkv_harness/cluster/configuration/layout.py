@@ -62,9 +62,9 @@ class Layout:
         return [word for flag, value in values.items() if value for word in (flag, str(value))]
 
     def changed_by(self, asked: Layout) -> Layout:
-        """Return the layout for a restart, in which the options given in ``asked`` override these.
+        """Return the layout with which to restart a cluster: this layout, overridden by the options set in ``asked``.
 
-        Raises Refused if ``asked`` has fewer groups.
+        Raises Refused if ``asked`` would reduce the number of groups.
         """
         if isinstance(asked.groups, int) and asked.groups < self.groups_min:
             raise Refused(

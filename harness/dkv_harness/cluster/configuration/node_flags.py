@@ -40,10 +40,11 @@ class Home:
 
 
 def command_line(roster: Roster, name: str, home: Home, cwd: Path = Path()) -> list[str]:
-    """Return the command line that starts a dkv node. For other systems the roster has the command lines already.
+    """Return the command line that starts a dkv node. For other systems, the roster stores the command lines.
 
-    Until the cluster is ``founded``, the first node founds it and each other node joins through the one before it.
-    After that, each node gets all others as ``--join``, so that a wiped directory can never found a second cluster.
+    In a new cluster, the first node creates the cluster, and each later node joins through the previous node. Once the
+    cluster exists (``roster.founded``), every node gets the addresses of all others as ``--join``. A node whose data
+    directory was wiped then rejoins, and can never create a second cluster.
     """
     node = roster.node(name)
     replaced = DEFAULTS & _set_by(roster.command, cwd)
@@ -55,7 +56,7 @@ def command_line(roster: Roster, name: str, home: Home, cwd: Path = Path()) -> l
 
 
 def overridden(roster: Roster) -> list[str]:
-    """Return the flag names of the settings in the user's ``--node-command`` that the testbed's flags override."""
+    """Return the flags that the user's ``--node-command`` sets in vain, because the testbed overrides them."""
     ours = _flags(roster, roster.nodes[0], Home("")).keys() - DEFAULTS
     return sorted(ours & _set_by(roster.command, Path()))
 

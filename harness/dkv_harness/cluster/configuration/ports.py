@@ -35,12 +35,16 @@ HOST = "127.0.0.1"
 OFFSET_STEP = 100
 """The distance between the port ranges (blocks) of two clusters. It leaves room for the nodes n1 to n99."""
 OFFSET_MAX = 4_800
-"""The largest port offset of a cluster.
+"""The largest port offset of a cluster. A node's port is a base, plus this offset, plus the node's number.
 
-With it, the port ranges end at 24,899, 34,899, 44,899 and 49,899, so that none overlaps the next range.
+With this limit, the ports above the bases 20,000, 30,000, 40,000 and 45,000 end at 24,899, 34,899, 44,899 and 49,899.
+None of them therefore reaches the next base.
 """
 LOW_OFFSET_MAX = 2_600
-"""The largest port offset at which a cluster's REST ports lie below 32768, where Linux's source ports begin."""
+"""The largest port offset at which a cluster's REST ports stay below 32768.
+
+From 32768 on, Linux uses ports as the source ports of outgoing connections.
+"""
 
 
 class Ports(NamedTuple):
@@ -74,9 +78,10 @@ class Taken(Exception):
 
 
 class Held:
-    """Ports of the block at ``offset`` that no other cluster or connection can get.
+    """A reservation of ports, which keeps other clusters and outgoing connections from taking them.
 
-    They are held until ``close``, and after that by any process that has inherited ``descriptors``.
+    ``offset`` is the cluster's port offset. The reservation lasts until ``close`` is called and every process that
+    inherited ``descriptors`` has closed them too.
     """
 
     def __init__(self, offset: int, holders: Collection[Holder]) -> None:
@@ -101,10 +106,11 @@ def ports_of(number: int, offset: int) -> Ports:
 
 
 def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list[int]:
-    """Return the offsets of all port ranges (blocks), in the order in which a new cluster tries them.
+    """Return all possible port offsets, in the order in which a new cluster tries them.
 
-    If ``first`` is above 0, that offset comes first, then the higher offsets, then the lower ones. Within each of these
-    parts, the offsets for which ``is_safe`` returns True come first. Raises UsageError if ``first`` is out of range.
+    If ``first`` is above 0, the order is ``first``, then the higher offsets, then the lower offsets. Among the higher
+    offsets and among the lower ones, those for which ``is_safe`` returns True come first. Raises UsageError if
+    ``first`` is out of range.
     """
     if not 0 <= first <= OFFSET_MAX:
         raise UsageError(f"a port offset is a number from 0 to {OFFSET_MAX}, not {first}")
@@ -165,7 +171,10 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
 
 
 def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
-    """Hold exactly these ports. ``nodes`` has the ports of each node, with its REST port first. Raises Taken."""
+    """Reserve exactly the given ports, or raise Taken if one of them is in use.
+
+    ``nodes`` has one sequence of ports for each node, with the REST port first.
+    """
     with ExitStack() as stack:
         held = [kept for ports in nodes for kept in _hold_node(stack, ports)]
         if (block := claim(offset)) is not None:  # Another cluster may have claimed the block meanwhile.
@@ -175,7 +184,10 @@ def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
 
 
 def _hold_node(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
-    """Claim one node and hold its ports. The holders are added to ``stack``. Raises Taken."""
+    """Reserve one node's ports, and take the lock that tells other clusters to avoid them. Raises Taken.
+
+    Return the sockets and files that hold the reservation. They are also added to ``stack``.
+    """
     if (node := claim(f"node/{ports[0]}")) is None:
         raise Taken(ports[0])
     stack.callback(node.close)
@@ -216,9 +228,10 @@ def claim(name: int | str) -> Holder | None:
 
 
 def _lock(name: str) -> FileIO | None:
-    """Claim ``name`` by locking a file, which excludes only this user's other clusters. Return None if it is locked.
+    """Take a file lock called ``name``, and return the open file. Return None if the lock is already taken.
 
-    The file is never deleted, because two processes could then each lock a different file of that name.
+    The lock excludes only other clusters of the same user. The file is never deleted, because two processes could then
+    each lock a different file of that name.
     """
     directory = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}")
     directory.mkdir(mode=0o700, exist_ok=True)
@@ -232,7 +245,10 @@ def _lock(name: str) -> FileIO | None:
 
 
 def reserve(port: int) -> socket.socket | None:
-    """Bind a socket to the port, so that it cannot become a source port. Return None if the port is in use."""
+    """Bind a socket to the port, so that the kernel cannot give it to an outgoing connection.
+
+    Return the socket, or None if the port is in use.
+    """
     holder = socket.socket()
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:

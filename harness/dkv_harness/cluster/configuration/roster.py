@@ -115,9 +115,9 @@ def new_roster(
     places: Places = lambda _: HERE,
     **options: Any,
 ) -> Roster:
-    """Return a ``Roster`` of the nodes n1 to n<count>, whose ports are shifted by ``offset``.
+    """Return a ``Roster`` (node list) for a new cluster with the nodes n1 to n<count>.
 
-    ``options`` are fields of ``NodeOptions``.
+    ``offset`` is added to all port numbers. ``options`` are fields of ``NodeOptions``.
     """
     check_count(count)
     empty = Roster(command, (), 1, offset, system=system, **options)
@@ -158,10 +158,11 @@ def _node(roster: Roster, number: int, offset: int, place: Place) -> Node:
 
 
 def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -> Roster:
-    """Return the roster with ``given`` as the command that starts its nodes. ``own`` is the default command.
+    """Return a copy of the roster with an updated command for starting nodes.
 
-    If ``given`` is empty, the stored command stays. But the virtual environment in which the cluster was made may be
-    gone or outdated, so unless the user chose the command, its Python is replaced by the running one. Further
+    ``given`` is the user's command, and is used unless it is empty. Otherwise the stored command is kept, with one
+    exception. If it was not chosen by the user, its start is replaced by ``own``, the default command with the running
+    Python. The reason is that the virtual environment in which the cluster was created may be gone or outdated. Further
     arguments, such as ``--config``, are kept.
     """
     if given:

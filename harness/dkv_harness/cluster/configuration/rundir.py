@@ -39,18 +39,28 @@ ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
 LOCK_ATTEMPTS = 10
 LOCK_PAUSE_S = 0.01
-"""How many times the lock is tried (LOCK_ATTEMPTS), and the pause between tries (LOCK_PAUSE_S).
+"""The pause between attempts to take the run directory's lock. ``LOCK_ATTEMPTS`` is the number of attempts.
 
-A first failure need not mean that a supervisor runs: a command that only checks the lock holds it for microseconds.
+One failed attempt does not prove that a supervisor is running. Other commands also take the lock for a few
+microseconds, to test whether it is free.
 """
 READY = re.compile(r'"event": ?"ready"')
-"""Matches the ``ready`` event in a node's standard output, to which each start adds only a few lines."""
+"""Matches the ``ready`` event in a node's standard output.
+
+The whole output can be searched, because each start of the node adds only a few lines.
+"""
 GOSSIP_KEY_BYTES = 32
 """The size of an AES-256 key, as `serf keygen` makes them."""
 LOG_LINE_BYTES_MAX = 4096
-"""The assumed upper bound on the mean length of a log line. It limits how much is read to get a log's tail."""
+"""The number of bytes that are read per requested line when the end of a log is fetched.
+
+It assumes that log lines are on average no longer than this.
+"""
 GITIGNORE = b"# Created by dkv-harness: this folder holds a cluster's secrets and data.\n*\n"
-"""The content of the run directory's .gitignore. A file with any other content is the user's."""
+"""The content of the .gitignore that the testbed writes into a run directory.
+
+A .gitignore with any other content is assumed to have been written by the user.
+"""
 
 
 class RunDir:
@@ -271,8 +281,9 @@ class RunDir:
             return []
 
     def why_silent(self, name: str) -> list[str]:
-        """Explain why the node's log is empty: return a one-line message if the disk is full, and else an
-        empty list.
+        """Return a list with a message that the node could not write its log because the disk is full.
+
+        The list is empty if the disk is not full. It is shown in place of an empty log.
         """
         place = self.log(name).parent
         if not place.is_dir() or shutil.disk_usage(place).free >= LOG_LINE_BYTES_MAX:

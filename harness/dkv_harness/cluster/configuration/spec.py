@@ -23,7 +23,10 @@ NODES_DEFAULT = 3
 
 @dataclass(frozen=True, kw_only=True)
 class NodeOptions:
-    """The options of dkv's nodes, which a run directory keeps in its roster. ``node_flags`` turns them into flags."""
+    """The options with which dkv's nodes are started. They are stored in the run directory's ``cluster.json``.
+
+    The module ``node_flags`` turns them into command-line flags.
+    """
 
     fault_ports: bool = False
     """Whether new nodes get a port through which faults are injected."""
@@ -39,7 +42,7 @@ class NodeOptions:
     flush_s: float | None = None
     """The simulated delays: ``round_trip_s`` for a round trip between two nodes, and ``flush_s`` for a disk flush.
 
-    None means that a stopped cluster keeps its stored value when it is started again.
+    None means "not specified": an existing cluster that is started again then keeps its previous delay.
     """
     cpu: float | None = None
     """The fraction of a CPU core to which each node is limited once it is ready. 0 means no limit.
@@ -74,10 +77,10 @@ class NodeOptions:
 
 
 SWITCHES = tuple(each.name for each in fields(NodeOptions) if each.name not in ("fault_ports", "encrypted", "layout"))
-"""The names of the node options that need no special handling, and can be set when a cluster is restarted.
+"""The names of the node options that can simply be set when a stopped cluster is started again, such as ``tls``.
 
-These are all options except ``fault_ports``, ``encrypted`` and ``layout``. The first two of these are fixed when a
-cluster is created.
+Three options are excluded. ``fault_ports`` and ``encrypted`` are fixed when the cluster is created, and ``layout``
+needs special handling.
 """
 _OF_LAYOUT = tuple(each.name for each in fields(Layout))
 OF_DKV = (*SWITCHES, "encrypted", *_OF_LAYOUT)
@@ -112,9 +115,9 @@ class ClusterSpec(NodeOptions):
     A system other than dkv also gets that file system whenever disk faults are requested.
     """
     writeback_s: float | None = None
-    """The age from which unflushed writes survive a simulated power loss.
+    """The age in seconds at which an unflushed write counts as written to disk, and survives a simulated power loss.
 
-    Infinity means that they never survive. None selects the default of the system under test.
+    Infinity means that unflushed writes never survive. None selects the default of the system under test.
     """
 
     @classmethod

@@ -1,4 +1,7 @@
-"""The faults of the links between a user's application and the nodes. ``cluster.applications`` carries them out."""
+"""Defines the faults that can be injected between a user's application and the nodes.
+
+The proxy in ``cluster.applications`` implements them.
+"""
 
 from __future__ import annotations
 

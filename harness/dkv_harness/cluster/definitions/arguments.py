@@ -16,7 +16,11 @@ DELAY_S_MAX = 60.0
 JUMP_S_MAX = 86_400.0
 WALL_JUMP_S_MAX = 1e9
 RATE_BYTES_S_MAX = 1e12
-"""The limits that a node's fault injection port accepts: for monotonic and wall clock jumps, and for bandwidth."""
+"""The maximum values that a node's fault injection port accepts.
+
+``JUMP_S_MAX`` limits a jump of the monotonic clock, ``WALL_JUMP_S_MAX`` a jump of the wall clock, and
+``RATE_BYTES_S_MAX`` the bandwidth of a link.
+"""
 _PREFIXES = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9, "ki": 2**10, "mi": 2**20, "gi": 2**30}
 
 
@@ -36,9 +40,10 @@ class Word:
 
 @dataclass(frozen=True, slots=True)
 class Quantity:
-    """An argument that is a number: text such as ``50ms`` in a command, and a float in pytest.
+    """The type of a numeric argument. It is text such as ``50ms`` on the command line, and a float in pytest.
 
-    ``parse`` raises UsageError. ``allows`` tells which floats a test may give, and ``allowed`` says that in words.
+    ``parse`` converts the text, or raises UsageError. ``allows`` returns whether a float is valid, and ``allowed``
+    describes the valid range for error messages.
     """
 
     metavar: str

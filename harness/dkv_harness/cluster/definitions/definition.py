@@ -27,9 +27,11 @@ class Interface(StrEnum):
 
 @dataclass(frozen=True, eq=False)
 class Definition:
-    """A command or fault. ``name`` is the same in every interface, with ``_`` for ``-`` in pytest.
+    """The definition of a command or fault, shared by all interfaces such as the command line and pytest.
 
-    ``example`` has the arguments of the example in ``--help``. ``needs`` is what the cluster must be able to do.
+    ``name`` is the same in all of them, except that pytest replaces ``-`` with ``_``. ``example`` has the arguments
+    that ``--help`` shows as an example. ``needs`` is the capability that the cluster must have, such as injecting disk
+    faults.
     """
 
     name: str
@@ -49,7 +51,10 @@ class Definition:
     waits: bool = False
     """Whether the command waits for nodes, and so may take longer than an election."""
     clicks: tuple[int, ...] = ()
-    """The numbers of selected nodes for which the live web page offers this command."""
+    """How many nodes the user must have selected on the live web page for this command to be offered.
+
+    For example, ``(1, 2)`` means one node or two nodes.
+    """
     absent: Mapping[Interface, str] = field(default_factory=dict)
     """The interfaces (such as pytest or Locust) that do not offer this command, each with the reason."""
 
@@ -68,7 +73,7 @@ class Definition:
 
     @property
     def usage(self) -> str:
-        """The arguments as text, with those that the shortest form lacks in brackets: ``SELECTOR [SELECTOR] DELAY``."""
+        """The usage text of the command's arguments, with optional ones in brackets: ``SELECTOR [SELECTOR] DELAY``."""
         words = [argument.metavar for argument in self.forms[-1]]
         required = len(self.forms[0])
         if optional := len(words) - required:

@@ -29,12 +29,14 @@ class Part(StrEnum):
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class SimpleFault(Definition):
-    """A fault that sets one parameter (``field``) of a component (``part``) until ``heal`` ends it.
+    """A fault that sets one parameter (``field``) of a component (``part``), such as a link's delay, until ``heal``.
 
-    The value is an argument of the type ``quantity``, or True if ``quantity`` is None. For a link, ``field`` is a field
-    of ``interfaces.Shape``. Otherwise it is a field of the request to the node's fault injection port. ``done`` is the
-    message that the command prints, and ``label`` is the text that ``status`` shows. Both are templates with
-    ``{where}`` and ``{value}``.
+    ``quantity`` is the type of the command's value argument. If it is None, the command takes no value and sets the
+    parameter to True. For a link, ``field`` names a field of ``interfaces.Shape``. For other components, it names a
+    field of the request to the node's fault injection port.
+
+    ``done`` is the message that the command prints, and ``label`` is the text that ``status`` shows. Both are templates
+    with ``{where}`` and ``{value}``.
     """
 
     part: Part
@@ -51,9 +53,9 @@ class SimpleFault(Definition):
 
     @property
     def example_value(self) -> float:
-        """The fault's value in the ``example`` arguments.
+        """The numeric value in the fault's ``example`` arguments, such as 0.05 for a delay of ``50ms``.
 
-        Chaos runs inject this value, unless they have their own kind of this fault that draws a random value.
+        Chaos runs inject this value, unless they define a variant of the fault that chooses its value at random.
         """
         return self.read(self.example.split())[1]
 

@@ -1,4 +1,7 @@
-"""The subcommand ``corrupt``: damages a stopped node's file, unless a Raft group would lose its healthy majority."""
+"""The subcommand ``corrupt``, which damages a file of a stopped node.
+
+It refuses if the damage would leave a Raft group without a majority of undamaged nodes.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,10 @@ def _unread_checkpoints(names: Iterable[str]) -> list[str]:
 
 
 def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]) -> str:
-    """Say which group would have no healthy majority if ``name`` were damaged, or return "" if each would have one."""
+    """Return a message that names a Raft group which would lose its healthy majority if node ``name`` were damaged.
+
+    Return "" if there is no such group. ``unmended`` are the nodes that are already damaged and not yet repaired.
+    """
     damaged = unmended | {name}
     for title, voters in _groups(roster, survey, sorted(damaged)).items():
         if name in voters and len(set(voters) - damaged) < quorum(len(voters)):
@@ -80,9 +86,10 @@ def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]
 
 
 def _groups(roster: Roster, survey: Survey | None, damaged: list[str]) -> dict[str, tuple[str, ...]]:
-    """Return the voters of each Raft group, by the group's name in messages.
+    """Return the voters of each Raft group, keyed by the name that error messages use for the group.
 
-    If a sharded cluster's table is unavailable, assume the worst case: one group that contains all ``damaged`` nodes.
+    If the cluster is sharded but its shard table is unavailable, assume the worst case: all ``damaged`` nodes are in
+    the same group.
     """
     groups = {"the cluster": survey.voters if survey else roster.names}
     if survey is not None and survey.table is not None:

@@ -28,7 +28,7 @@ NAMES_SHOWN_MAX = 12
 
 
 class DamageKind(StrEnum):
-    """The ways in which a disk returns something other than what was flushed."""
+    """The kinds of file damage that can be simulated. Each makes the disk return different data than was flushed."""
 
     FLIP_BIT = "flip-bit"
     ZERO_BLOCK = "zero-block"
@@ -56,13 +56,15 @@ class Aim:
     file: str | None = None
     offset: int | None = None
     preferred: str | None = None
-    """A part of a file name. If any files have it, the largest of them is damaged."""
+    """A substring of a file name. If any file names contain it, the largest of those files is the one to damage."""
 
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """One change to one file. Depending on ``kind``, bit ``bit`` of the byte at ``offset`` is flipped, ``data`` is
-    written at ``offset``, the file is truncated there, or it is deleted.
+    """A description of the damage to one file.
+
+    ``kind`` selects one of four changes: flip bit number ``bit`` of the byte at ``offset``, write ``data`` at
+    ``offset``, truncate the file at ``offset``, or delete the file.
     """
 
     kind: DamageKind
@@ -139,8 +141,8 @@ def _preferred(files: Sequence[DataFile], aim: Aim) -> list[DataFile]:
 def _pick(files: Sequence[DataFile], rng: random.Random) -> DataFile:
     """Choose a file at random, preferring recent files and files with much data.
 
-    The k-th newest file has 1/k times the logarithm of its non-zero blocks as its weight, so a log outweighs a pid
-    file.
+    A file's weight is the logarithm of its number of non-zero blocks, divided by its rank by age (1 for the newest
+    file). A log is therefore more likely to be chosen than a pid file.
     """
     newest_first = sorted(files, key=lambda file: (-file.written_ns, file.name))
     weights = [math.log2(2 + len(file.extents)) / rank for rank, file in enumerate(newest_first, 1)]
@@ -152,7 +154,10 @@ def _place(file: DataFile, rng: random.Random) -> int:
 
 
 def _overwritten(file: DataFile, start: int, rng: random.Random) -> Damage:
-    """Choose the new contents of a block. An all-zero block always gets random bytes, or nothing would change."""
+    """Return a ``Damage`` that overwrites the block at offset ``start`` with either zeros or random bytes.
+
+    A block that is already all zeros always gets random bytes, because zeros would not change it.
+    """
     size_bytes = min(BLOCK_BYTES, file.size_bytes - start)
     has_data = any(start <= extent.start < start + BLOCK_BYTES for extent in file.extents)
     if has_data and rng.random() >= OTHER_CONTENTS_SHARE:

@@ -21,14 +21,15 @@ class DamageLog:
     is_pending: bool = False
     """Whether the node was damaged, or reported damage, and has not been ready since."""
     uncaused: tuple[str, ...] = ()
-    """The damage that the node reported although the testbed had caused none."""
+    """The node's reports of damaged files that were not caused by the testbed."""
 
 
 def parse(text: str) -> DamageLog:
-    """Summarize the events in the text of a node's ``stdout.log``.
+    """Summarize the events about damaged files in the text of a node's ``stdout.log``.
 
-    A node may become ready before it notices damage. So a ``corrupted`` event explains all later reports, until the
-    node has reported damage and then become ready.
+    The testbed logs ``corrupted`` when it damages a file, and the node logs ``damaged`` when it notices. The node may
+    log ``ready`` before it notices. So after ``corrupted``, all ``damaged`` events are attributed to the testbed until
+    one of them is followed by ``ready``.
     """
     is_pending = is_caused = is_reported = False
     uncaused: list[str] = []

@@ -60,7 +60,10 @@ def apply(directory: Path, damage: Damage) -> None:
 
 
 def _damaged_part(directory: Path, damage: Damage) -> bytes | None:
-    """Read the bytes that the damage changes first. Return None if the file is gone."""
+    """Read one block of the file from the offset of the damage. Return None if the file does not exist.
+
+    The caller compares the block before and after applying the damage, to verify that the file changed.
+    """
     try:
         with (directory / damage.file.name).open("rb") as file:
             file.seek(damage.offset)

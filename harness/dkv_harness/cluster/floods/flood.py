@@ -32,9 +32,9 @@ START_S = 40.0
 GRACE_S = 5.0
 """How long the flood's process may keep running after its parent has ended, so that it can delete its file."""
 STALE_S = 30.0
-"""The time without growth after which a flood's progress file counts as stale.
+"""A flood (background load) counts as ended if its progress file has not grown for this long.
 
-Such a file is left behind if the flood's process is killed together with its parent.
+Such a stale file is left behind if the flood's process is killed together with its parent.
 """
 
 
@@ -138,9 +138,10 @@ class Flood:
         return Tally(self._job.kind, self._job.in_flight, round(seconds, 3), succeeded, per_s, failures, unknown)
 
     def trouble(self) -> str:
-        """Return why the flood produced no valid load, or "" if it did.
+        """Return an error message if the flood (background load) did not work, or "" if it did.
 
-        Either its process died, or none of its requests succeeded. A test that relied on the flood then proves nothing.
+        It did not work if its process died or none of its requests succeeded. A test that relied on that load then
+        proves nothing.
         """
         whole = self.tally()
         return self._death or ("" if whole.succeeded else str(whole))

@@ -71,7 +71,10 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """The requests that ended between the previous tick and ``at_s``. The other fields are as in ``flood.Tally``."""
+    """A progress record of a flood (background load): the counts of requests that ended since the previous record.
+
+    ``at_s`` is the time of this record. The other fields mean the same as in ``flood.Tally``.
+    """
 
     at_s: float
     succeeded: int
@@ -123,7 +126,10 @@ class FloodLoad(RoutedLoad):
         super().__init__(work, [job.first] * SLOTS, self._credentials.context())
 
     def fill(self) -> str:
-        """Write the keys that the flood will read. Return "", or an error message if that failed for ANSWER_S."""
+        """Write the keys that the flood (background load) will read, retrying for up to ANSWER_S.
+
+        Return "" on success, and otherwise an error message.
+        """
         if (request := self._filling) is None:
             return ""
         give_up_s = time.monotonic() + ANSWER_S
@@ -183,7 +189,7 @@ class FloodLoad(RoutedLoad):
         return status == 200 and not (body.startswith(b"[") and b'"error":' in body)
 
     def _failure(self, status: int, body: bytes) -> tuple[str, bool]:
-        """Return a failed reply's code, and whether a write may have taken effect all the same."""
+        """Return the error code of a failed reply, and whether the write may have taken effect despite the error."""
         if not self._is_dkv:
             return f"HTTP_{status}", status >= 500
         if status == 200:

@@ -122,9 +122,10 @@ def part(program: Sequence[str]) -> dict[str, Any]:
 
 
 def git(package: Path = Path(__file__).parent) -> str:
-    """Return the commit of the checkout that tracks the package, or "" if there is none.
+    """Return the Git commit of the checkout that tracks the directory ``package``, or "" if no checkout tracks it.
 
-    A package in some project's virtual environment lies inside that project's checkout, but is not tracked by it.
+    Being inside a checkout is not enough. The package may be installed in a virtual environment within the checkout of
+    an unrelated project.
     """
 
     def output(*words: str) -> str:

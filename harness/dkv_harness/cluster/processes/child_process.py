@@ -44,14 +44,14 @@ READ_BYTES = 1 << 20
 SAID_BYTES_MAX = 2_000
 """How much of a dead child's error output is shown: the end of a traceback."""
 _ERROR = b"!"
-"""The prefix of a line that carries an error text instead of a JSON message. No JSON document begins with it."""
+"""The prefix that marks a line from the child as an error message instead of JSON. Valid JSON never starts with it."""
 
 Job = TypeVar("Job")
 Message = TypeVar("Message")
 
 
 class ChildLost(HarnessError):
-    """A child has ended, or has not answered in time. It does not run any more."""
+    """Raised if a child process has exited or has not answered in time. In both cases it is no longer running."""
 
 
 def death(name: str, exit_code: int | None, said: bytes = b"") -> str:
@@ -64,7 +64,7 @@ def death(name: str, exit_code: int | None, said: bytes = b"") -> str:
 
 
 class _Lines:
-    """The lines that arrive at a descriptor."""
+    """Reads bytes from a file descriptor, and buffers them as complete lines."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -147,7 +147,11 @@ class ChildProcess:
         return self._process.poll()
 
     def send(self, *messages: object) -> None:
-        """Send these messages without waiting. What does not fit into the pipe follows during the next wait."""
+        """Send these messages to the child without blocking.
+
+        Data that does not fit into the pipe is buffered, and is written the next time that a method waits for the
+        child.
+        """
         self._unsent += msgspec.json.Encoder().encode_lines(messages)
         self._write()
 
@@ -172,10 +176,10 @@ class ChildProcess:
         return self._take(kind, timeout_s)
 
     async def receive_async(self, kind: type[Message], timeout_s: float | None = None) -> Message:
-        """The async version of ``receive``.
+        """The async version of ``receive``: return the child's next message.
 
-        It writes buffered outgoing messages only while it waits for the child's first message. After that, the caller
-        must call ``drain``.
+        While it waits for the child's first message, it also writes any outgoing data that ``send`` has buffered. Later
+        calls do not, so from then on the caller must call ``drain`` to write that data.
         """
         import asyncio
 
@@ -191,7 +195,10 @@ class ChildProcess:
         return self._take(kind, timeout_s)
 
     async def drain(self) -> None:
-        """Wait until all that was sent is in the pipe, or the child has ended. Only one task may wait at a time."""
+        """Wait until all data buffered by ``send`` is written to the child's pipe, or the child has exited.
+
+        Only one task may call this at a time.
+        """
         import asyncio
 
         loop = asyncio.get_running_loop()
@@ -283,7 +290,10 @@ class Parent:
         return msgspec.json.decode(self._lines.whole.popleft(), type=kind) if self._lines.whole else None
 
     def receive_all(self, kind: type[Message], timeout_s: float) -> list[Message] | None:
-        """Return the messages that have arrived, after waiting up to ``timeout_s`` for one. None at the end."""
+        """Wait up to ``timeout_s`` for a message from the parent, and then return all messages that have arrived.
+
+        Return None if the input is closed and no message is left.
+        """
         self._lines.wait(timeout_s)
         lines, self._lines.whole = self._lines.whole, deque()
         return None if self._lines.has_ended and not lines else [*map(msgspec.json.Decoder(kind).decode, lines)]

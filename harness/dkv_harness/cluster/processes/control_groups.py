@@ -19,9 +19,10 @@ class Group:
 
 
 def groups_of(mounts: str, memberships: str) -> list[Group]:
-    """Return a process's cgroups and their visible ancestors, since the quota of each applies to it. Pure.
+    """Return a process's cgroups and their visible ancestors, all of whose CPU quotas limit the process. No I/O.
 
-    The arguments are the files ``mountinfo`` and ``cgroup``, which proc(5) describes.
+    ``mounts`` is the text of ``/proc/PID/mountinfo``, and ``memberships`` is the text of ``/proc/PID/cgroup``. See
+    proc(5).
     """
     rows = (line.split(":", 2) for line in memberships.splitlines())
     own = {controller: PurePosixPath(path) for _, names, path in rows for controller in names.split(",")}

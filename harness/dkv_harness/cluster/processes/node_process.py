@@ -36,9 +36,10 @@ LEFTOVER_GRACE_S = 2.0
 
 
 def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
-    """Call ``on_end`` in the running loop when the process ends. The process need not be our child.
+    """Call ``on_end`` in the running event loop when the process ``pid`` exits. It need not be our child.
 
-    Return a function that stops the watching and must be called once, or None if the process has ended already.
+    Return a function that cancels the watch. The caller must call that function exactly once. Return None if the
+    process has already exited.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -87,9 +88,9 @@ def _has_living_members(group: int) -> bool:
 
 
 def _signal_trees(leaders: Sequence[int], number: int) -> None:
-    """Signal the process groups of ``leaders``, and also any descendants that have left those groups.
+    """Send a signal to the process groups that the processes ``leaders`` lead, and to all their other descendants.
 
-    PostgreSQL's child processes leave theirs, for example.
+    A descendant may have moved to another process group, as PostgreSQL's child processes do.
     """
     import psutil  # Imported late: it takes 60 ms, and dkv's own nodes never need it.
 
@@ -121,9 +122,10 @@ class Hold(Enum):
 
 
 class Child:
-    """A node's process, across all its restarts under this supervisor.
+    """The supervisor's handle on one node's process. The same object is reused when the node restarts.
 
-    ``asked`` is the last thing that was done to it ("start", "stop" or "kill"), which explains why it ended.
+    ``asked`` is the last action requested for the process: "start", "stop" or "kill". It is used to explain why the
+    process ended.
     """
 
     def __init__(self, name: str, log: Path, out: Path, cwd: str, environment: Mapping[str, str]) -> None:
@@ -174,9 +176,10 @@ class Child:
 
     @property
     def is_paused(self) -> bool:
-        """Whether the process is paused, as opposed to briefly suspended by the supervisor (a ``Hold``).
+        """Whether the user has paused the process. A brief suspension by the supervisor (a ``Hold``) does not count.
 
-        A hold sends exactly one SIGSTOP. So if a second SIGSTOP is pending during a hold, it comes from a pause.
+        Both use SIGSTOP, but the supervisor sends exactly one. So if the process is suspended by the supervisor and a
+        second SIGSTOP is pending, the user has paused it too.
         """
         if self.pid is None:
             return False
@@ -248,9 +251,10 @@ class Child:
             )
 
     def _reap_together(self) -> int | None:
-        """If one of the node's processes has ended, kill the rest and return the ended one's exit code.
+        """For a node that consists of several processes: if one has exited, kill the others and return its exit code.
 
-        After SIGTERM only the first process is checked, so that the end of another does not cut its shutdown short.
+        Return None if none has exited. After SIGTERM only the first process is checked, so that it can finish its
+        shutdown even if another process exits earlier.
         """
         for process in self._together[:1] if self.asked == "stop" else self._together:
             # The process stays unreaped until its group is killed, so that the group's id cannot be reused.
@@ -285,9 +289,10 @@ class Child:
         return exit_code
 
     def _must_wait_for_leftovers(self, process: subprocess.Popen[bytes]) -> bool:
-        """Whether the exited child has left processes that must be waited for.
+        """Whether processes that the exited child started are still running and must be waited for.
 
-        These are the node itself, if the child was a wrapper, and other processes whose grace period has not expired.
+        If the child was a wrapper script, the node's own process is always waited for. Any other process is waited for
+        only until its grace period expires.
         """
         if self._search is None:  # The testbed's own command starts no other process.
             return False
@@ -313,7 +318,10 @@ class Child:
         self._on_end(self)
 
     def signal(self, number: int) -> None:
-        """Send a signal to the process, unless it has ended. SIGSTOP and SIGCONT also cancel all calls of ``hold``."""
+        """Send a signal to the process, unless it has ended.
+
+        SIGSTOP and SIGCONT also cancel any temporary suspension that was begun with ``hold``.
+        """
         if number in (signal.SIGSTOP, signal.SIGCONT):
             self._end_holds()
         if self._together:
@@ -322,7 +330,11 @@ class Child:
             self._signal_alone(self._process.pid, number)
 
     def _signal_alone(self, child_pid: int, number: int) -> None:
-        """Signal the node. Until its process is known, signal the child's whole process group."""
+        """Send a signal to a node that was started with a single command.
+
+        That command may be a wrapper script. If the node's own pid is not known yet, the signal goes to the whole
+        process group of ``child_pid``.
+        """
         if self._is_node:
             _signal_child(child_pid, number)
         elif self._wrapped is not None:

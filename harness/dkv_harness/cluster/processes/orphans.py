@@ -1,10 +1,12 @@
-"""A helper process that kills its parent's other children when the parent ends, where the kernel cannot (not Linux).
+"""A small program that kills its parent's other child processes when the parent exits.
 
-Each child writes its pid to this program's standard input before it calls exec. Only the parent keeps that pipe open,
-so the input ends when the parent does, in whatever way. psutil identifies a process by its pid and its start time, and
-so never kills one that got a recycled pid. The program is run by its path and imports nothing from the testbed.
+It replaces Linux's parent-death signal on other operating systems. On Linux it is used only for nodes that a wrapper
+script starts, and the parent registers their pids.
 
-On Linux it is used only for nodes that run below a wrapper, whose pids the parent writes.
+A child registers by writing its pid to this program's standard input before it calls exec. Only the parent keeps that
+pipe open, so the input ends when the parent exits, for whatever reason. psutil identifies a process by its pid and its
+start time, so a process that reuses a pid is never killed. The program is run by its path and imports nothing from the
+testbed.
 """
 
 from __future__ import annotations

@@ -14,10 +14,11 @@ _orphan_killer: subprocess.Popen[bytes] | None = None
 
 
 def die_with_parent(parent_pid: int) -> Callable[[], None]:
-    """Return a ``preexec_fn`` by which the child gets SIGKILL when its parent ends, in whatever way.
+    """Return a ``preexec_fn`` that makes the child get SIGKILL when its parent exits, for whatever reason.
 
-    Linux ties this to the parent's *thread* that forked, so fork from a thread that lives as long as the process. On
-    other systems ``orphans.py`` does the killing. Nothing here imports between fork and exec.
+    Linux sends the signal when the *thread* that forked exits, so fork from a thread that lives as long as the process.
+    On other systems, the program ``orphans.py`` kills the child. The returned function runs between fork and exec, and
+    so imports nothing.
     """
     arrange = linux.parent_death_signal() or _orphan_registration()
 
@@ -52,10 +53,11 @@ def _orphan_pipe() -> int:
 
 
 def module_command(name: str) -> tuple[str, ...]:
-    """Return the command that runs one of our modules as a program.
+    """Return the command line that runs the module ``name`` with the current Python.
 
-    ``-P`` keeps a package of the same name in the working directory from shadowing ours. In our own checkout it is left
-    out, because there the checkout's modules are meant, installed or not.
+    It normally includes ``-P``, so that a package in the working directory cannot shadow ours. ``-P`` is omitted if the
+    working directory is dkv's own checkout. There the checkout's modules should be used, whether or not they are
+    installed.
     """
     in_checkout = Path(__file__).parents[4].samefile(".")
     return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)

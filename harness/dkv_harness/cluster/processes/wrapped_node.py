@@ -35,7 +35,9 @@ class WrappedNode:
 
     @classmethod
     def below(cls, wrapper_pid: int, pid: int) -> WrappedNode | None:
-        """Return the process ``pid`` if it descends from the wrapper."""
+        """Return a ``WrappedNode`` for the process ``pid`` if it is a descendant of ``wrapper_pid``, and otherwise
+        None.
+        """
         import psutil
 
         with suppress(psutil.Error):

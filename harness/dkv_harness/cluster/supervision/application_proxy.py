@@ -15,10 +15,11 @@ from dkv_harness.cluster.processes.child_process import ChildProcess
 
 
 class ApplicationProxy:
-    """Starts the proxy process between applications and nodes, and forwards requests and replies as JSON documents.
+    """The supervisor's handle on the proxy process that sits between applications and nodes.
 
-    If the process exits, its active faults are lost. They stay listed as lost until a request ends them, so that the
-    user learns of it. ``lost`` has the faults that an earlier proxy process has lost.
+    It starts the process, and exchanges requests and replies with it as JSON. If the process exits, its active faults
+    stop working. So that the user finds out, they stay listed, marked as lost, until a request ends them. The argument
+    ``lost`` passes on such faults from a previous proxy process.
     """
 
     def __init__(self, run_dir: RunDir, lost: Sequence[dict[str, Any]] = ()) -> None:

@@ -62,9 +62,10 @@ def _connection(run_dir: RunDir, timeout_s: float) -> Iterator[socket.socket]:
 
 @contextmanager
 def _short_path(directory: Path) -> Iterator[Path]:
-    """Yield a short path to the directory: through a file descriptor if possible, and else through a symbolic link.
+    """Yield a short alias of the directory's path, for use in the address of a unix socket.
 
-    The address of a unix socket has room for only 103 bytes on macOS and 107 on Linux.
+    Such an address has room for only 103 bytes on macOS and 107 on Linux. The alias goes through a file descriptor if
+    possible, and otherwise through a symbolic link.
     """
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:

@@ -1,11 +1,11 @@
-"""Limits each node to a share of one core, by stopping its process while it has used more than its share.
+"""Limits each node to a fraction of one CPU core, by suspending its process whenever it has used too much.
 
-When nodes share cores freely, the throughput reflects only their total CPU cost. With an equal share each, the busiest
-node sets the throughput, as it does when every node has its own machine.
+If nodes share cores freely, the throughput depends only on their total CPU cost. With an equal limit for each node, the
+busiest node determines the throughput, as it would if every node had its own machine.
 
-The limiter sends SIGSTOP and SIGCONT, so it needs no privileges. It runs in the supervisor, with which the nodes die,
-so killing it leaves no stopped node behind. It never resumes a node that ``pause`` has stopped. A SIGSTOP from
-outside the testbed can be undone, if it coincides with one of the limiter's own signals.
+The limiter uses SIGSTOP and SIGCONT, so it needs no privileges. It runs inside the supervisor. If the supervisor is
+killed, the nodes die too, so none is left suspended. The limiter never resumes a node that the command ``pause`` has
+stopped. It may undo a SIGSTOP from outside the testbed, if that coincides with one of its own signals.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ Versions up to 0.13 used a cgroup quota instead, which gave different latencies.
 TICK_S = 0.005
 """The minimum interval between two checks of CPU use. It is roughly how long a busy node runs at a stretch."""
 SAVED_S = 0.1
-"""The burst allowance: a node can accumulate unused CPU time up to its share of this period.
+"""The size of a node's CPU burst allowance: it can save up at most ``share * SAVED_S`` seconds of unused CPU time.
 
-It equals the default period of a container's CPU quota.
+The value equals the default period of a container's CPU quota.
 """
 POLL_S = 0.02
-"""The interval at which a starting node's output is read, and so about how long a ready node runs without a limit."""
+"""The interval at which a starting node's output is checked for its ``ready`` event.
+
+The CPU limit is applied after that event, so a ready node may run without a limit for about this long.
+"""
 
 
 @dataclass(slots=True)
@@ -55,9 +58,10 @@ class Budget:
         self.cpu_s = cpu_s
 
     def steady_s(self, share: float) -> float:
-        """Return the minimum time until the CPU budget can run out or, if it is overdrawn, become positive again.
+        """Return the minimum time before the limiter may have to suspend or resume the process.
 
-        It assumes that the process uses at most one core.
+        If CPU budget is left, this is the time needed to use it up, assuming that the process uses at most one core. If
+        the budget is overdrawn, it is the time needed to refill it to zero.
         """
         if self.left_s >= 0:
             return self.left_s
@@ -65,10 +69,10 @@ class Budget:
 
 
 class CpuLimits:
-    """Gives each node ``share`` of a core, or no limit if that is 0.
+    """Limits each node to the fraction ``share`` of a CPU core. A share of 0 means no limit.
 
-    A node is limited only once it is ready. A start takes about a second of CPU time, which a small share would stretch
-    beyond the timeouts of joining.
+    The limit applies only once a node is ready. A node needs about a second of CPU time to start, so with a small share
+    its attempt to join the cluster would time out.
     """
 
     def __init__(self, run_dir: RunDir, share: float) -> None:

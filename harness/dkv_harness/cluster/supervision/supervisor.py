@@ -40,23 +40,24 @@ FOUNDER_POLL_S = 0.05
 FOUNDER_LEAD_S = 0.7
 """The maximum head start that the first node of a new cluster gets before the other nodes are started.
 
-Until the first node is ready, the others could only wait. A node needs 0.7 s of CPU time to start. With five nodes on
-two cores, this head start brings the first write to about 2 s (2.4 s with a head start of 0.5 s). It does not delay the
-last node, which becomes a voter at 4.7 s.
+The other nodes cannot join until the first is ready, and a node needs 0.7 s of CPU time to start. With five nodes on
+two cores, the first write succeeds after about 2 s with this value, and after 2.4 s with a head start of 0.5 s. The
+last node becomes a voter after 4.7 s, and the head start does not delay that.
 """
 JOINING_MAX = 8
 JOINING_S = 5.0
-"""Limits on starting the nodes of a new dkv cluster: at most ``JOINING_MAX`` nodes start at the same time.
+"""The longest time that a node of a new dkv cluster waits for its turn to start.
 
-More would take the CPU from the leader, which has to admit them. The next node waits at most ``JOINING_S`` for its
-turn.
+At most ``JOINING_MAX`` nodes start at the same time. More would take CPU time from the leader, which has to admit them
+to the cluster.
 """
 KILL_WAIT_S = 10.0
 """Longest wait for the kernel to end a process that was sent SIGKILL."""
 POLL_S = 0.2
 """The interval at which the supervisor checks that its run directory still exists.
 
-After the directory is deleted, the next ``up`` wants the same ports, but takes longer than this to start.
+If the directory is deleted, the supervisor must free its ports before the next ``up`` needs them. This interval is
+shorter than the time that ``up`` takes to start.
 """
 
 Request = dict[str, Any]
@@ -82,7 +83,11 @@ class Supervisor:
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: dict[str, ports.Held] = {}
-        """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
+        """The port reservations of the nodes that were added after the cluster started, by node name.
+
+        The initial nodes are not listed. Their ports are reserved by file descriptors that the supervisor inherits and
+        keeps open.
+        """
         self._cpu_limits = CpuLimits(run_dir, cluster.cpu or 0)
         self._proxy: ApplicationProxy | None = None
         self._done = asyncio.Event()
@@ -132,11 +137,11 @@ class Supervisor:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
     async def _end_when_abandoned(self) -> None:
-        """Kill the nodes and end once the run directory or the parent is gone.
+        """Kill the nodes and stop the supervisor once its run directory or its parent process is gone.
 
-        Without its directory no command can reach the cluster. The nodes get SIGKILL, because a node that shuts down
-        cleanly writes files, and their paths may belong to a new cluster by now. The parent is polled for operating
-        systems that have no parent-death signal.
+        Without the directory, no command can reach the cluster. The nodes get SIGKILL because a clean shutdown writes
+        files, and a new cluster may already use the same paths. The parent is polled because some operating systems
+        have no parent-death signal.
         """
         while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
@@ -235,7 +240,10 @@ class Supervisor:
             await asyncio.sleep(POLL_S)
 
     async def _start(self, request: Request) -> Request:
-        """Start ``names``. A running node is left alone, but one that is ending is waited for and started anew."""
+        """Start the nodes in ``request["names"]``.
+
+        A running node is skipped. If a node is still shutting down, wait for it to exit and then start it again.
+        """
         for child in sorted(map(self._known, request["names"]), key=lambda child: child.is_ending):
             if child.is_ending:
                 await child.ended.wait()
@@ -261,13 +269,19 @@ class Supervisor:
         return {}
 
     async def _throttle(self, request: Request) -> Request:
-        """Let ``names`` run for only a ``share`` of the time; 1 ends that."""
+        """Let the nodes in ``request["names"]`` run for only the fraction ``request["share"]`` of the time.
+
+        A share of 1 ends the throttling.
+        """
         for child in map(self._known, request["names"]):
             child.throttle(float(request["share"]))
         return {}
 
     async def _limit(self, request: Request) -> Request:
-        """Limit each node to a ``share`` of a core until the cluster ends; 0 ends that."""
+        """Limit every node to the fraction ``request["share"]`` of a CPU core until the cluster stops.
+
+        A share of 0 removes the limit.
+        """
         self._cpu_limits.change(float(request["share"]), [*self._children.values()])
         return {}
 
@@ -278,7 +292,11 @@ class Supervisor:
         return {"killed": [child.name for child, by_itself in zip(children, willing, strict=True) if not by_itself]}
 
     async def _add(self, request: Request) -> Request:
-        """Start a new node under the next unused name, on free ports. ``host`` and ``entry`` may give its ``Place``."""
+        """Start a new node under the next unused name, on free ports.
+
+        The request may give ``host``, the address on which the node listens, and ``entry``, a command prefix under
+        which it runs.
+        """
         place = roster.Place(request.get("host", ports.HOST), tuple(request.get("entry", ())))
         held = ports.take([self._roster.next_number], self._roster.offset, ours=True)
         grown, node = roster.with_new_node(self._roster, held.offset, place)
@@ -378,7 +396,8 @@ class Supervisor:
     def _least_run_share(self, child: Child) -> float:
         """Return a lower bound on the fraction of the time for which throttling and the CPU limit let the node run.
 
-        If the result is below 1, a process that is stopped by SIGSTOP may just be throttled, and need not be paused.
+        Both work by sending SIGSTOP. So if the result is below 1, finding the process stopped does not prove that the
+        user has paused it.
         """
         limit = self._cpu_limits.share_of(child)
         if limit is None or child.is_paused:
@@ -387,7 +406,7 @@ class Supervisor:
 
 
 _HARMLESS = (signal.SIGSTOP, signal.SIGCONT)
-"""The signals that do not count as killing a node: if it ends after one, it has ended by itself."""
+"""The signals that do not end a process. If a node exits after one of these, the exit is not recorded as a kill."""
 
 
 def _log(event: str, **fields: object) -> None:

@@ -25,10 +25,10 @@ def wait_for_majority_leader(cluster: Cluster) -> None:
 
 @contextmanager
 def keeping_isolations(cluster: Cluster) -> Iterator[None]:
-    """Extend existing isolations to the node that joins the cluster during the ``with`` block.
+    """A context manager for adding a node. It keeps isolated nodes cut off from the new node as well.
 
-    Before the block, the links to the new node are cut at the isolated nodes. After the block, they are also cut at the
-    new node.
+    Before the block, the new node does not run yet, so only the isolated nodes are told to cut their links to it. After
+    the block, the new node is told to cut the same links.
     """
     roster = cluster.run_dir.load()
     if roster is None or not _isolated(cluster, roster.names):

@@ -41,9 +41,9 @@ LEADER_CHANGED = (307, 503)
 """The HTTP statuses with which a leader answers a request if it has been deposed meanwhile."""
 
 NO_MEMBER = 404
-"""The HTTP status of a removal if the node is no longer a member, perhaps because the leader's autopilot removed it.
+"""The HTTP status of a request to remove a node that is already no longer a member.
 
-The node's process must still be stopped.
+The leader may have removed the node automatically (its autopilot). The node's process must still be stopped.
 """
 
 
@@ -88,10 +88,11 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
 
 
 def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> list[str]:
-    """Have the leader remove a node, running or not. Then stop its process and drop it from the testbed's roster.
+    """Have the leader remove a node, running or not. Then stop its process and drop it from the testbed's node list.
 
-    A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped. A leader
-    cannot remove itself. So if ``selector`` is a role that selects the leader, the leadership is transferred first.
+    The node may already have been removed, for example by an earlier request whose reply was lost. It is then only
+    stopped and dropped. A leader cannot remove itself. So if ``selector`` is a role that selects the leader, the
+    leadership is transferred first.
     """
     survey = cluster.survey_for("leader", selector)
     name = cluster.choose_one(selector, survey).name
@@ -115,8 +116,9 @@ def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> l
 
 
 def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) -> list[str]:
-    """Transfer the leadership to the node with the name or role ``name``, or by default to the most advanced
-    follower.
+    """Transfer the leadership to another node. Return messages for the user.
+
+    ``name`` is a node name, or a role such as ``follower``. If it is None, the most up-to-date follower is chosen.
     """
     survey = cluster.survey_for("leader")
     leader = _leader(survey)
@@ -141,10 +143,11 @@ def _deadline(timeout_s: float | None, *nodes: str) -> CatchUpDeadline:
 def _request_removal(
     cluster: Cluster, name: str, asked: Member, method: str, path: str, deadline: CatchUpDeadline
 ) -> Reply | None:
-    """Send the request that removes the node ``name`` to the node ``asked``, and return the reply.
+    """Ask the node ``asked`` to remove the node ``name`` from the cluster, and return the reply.
 
-    The request is retried after a timeout or a change of leader, as long as the node's replicas are still being moved
-    away. If ``asked`` is the leaving node itself, retries go to it again, and it finds the leader on its own.
+    After a timeout or a change of leader, the request is retried as long as the replicas of ``name`` are still being
+    moved to other nodes. Retries go to the current leader. The exception is a node that was asked to remove itself: it
+    gets the retries too, and finds the leader on its own.
     """
     what = f"the replicas of {name} to move"
 

@@ -21,9 +21,15 @@ from dkv_harness.survey.survey import Survey
 
 MOVES = f"{shards.PATH}/moves"
 MOVE_S = 30.0
-"""The timeout for a move. A new replica first catches up, perhaps by a snapshot."""
+"""The timeout for moving a slot, replica or leadership in a sharded cluster.
+
+It includes the time that a new replica needs to catch up, which may require a snapshot.
+"""
 ANSWER_S = 2.0
-"""The margin by which the client's timeout exceeds the node's, so that the node itself reports an unfinished move."""
+"""The margin by which the client's timeout for a move request exceeds the node's timeout for that request.
+
+The node therefore times out first, and its reply reports that the move is unfinished.
+"""
 SETTLE_S = 120.0
 """The timeout for all moves of slots, replicas and leaders to finish.
 
@@ -106,10 +112,10 @@ def command(address: str, method: str, path: str, body: Any, timeout_s: float, c
 
 
 def is_settled(survey: Survey, groups_min: int = 1) -> bool:
-    """Return whether a sharded cluster has nothing left to move, and each group has a leader.
+    """Return whether a sharded cluster has finished rebalancing.
 
-    The shard table must also list exactly the present voters as replicas of group 1, and have at least ``groups_min``
-    groups.
+    All of the following must hold. No slot, replica or leader is left to move. Every Raft group has a leader. The
+    replicas of group 1 in the shard table are exactly the current voters. There are at least ``groups_min`` groups.
     """
     table = survey.table
     if table is None:

@@ -1,4 +1,4 @@
-"""The subcommands that break the links, disks, CPUs and clocks of a running cluster, and the list of such faults."""
+"""The subcommands that inject link, disk, CPU and clock faults, and the functions that list the active faults."""
 
 from __future__ import annotations
 
@@ -105,7 +105,10 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
 
 
 def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
-    """Inject a simple fault. ``words`` are the command's arguments: one selector or two, and the value."""
+    """Inject a fault that sets one parameter, such as a link's delay. Return messages for the user.
+
+    ``words`` are the command's arguments: one or two node selectors, followed by the value.
+    """
     ends, value = fault.read(words)
     if fault.part is Part.LINK:
         survey = cluster.survey_for(*ends)

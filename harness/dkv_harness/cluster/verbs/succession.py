@@ -1,8 +1,8 @@
-"""Tracks a cluster's leaders during a command, so that ``kill leader`` can report the new leader.
+"""Tracks changes of leader while a command runs, so that ``kill leader`` can report the new leader.
 
-``following`` polls the cluster's status, and ``Succession`` derives the leader changes from these polls and their
-times. The scheduled events of a load test do not use this module: its simulated users measure the outage, and waiting
-for a leader would delay the next event.
+``following`` polls the cluster's status, and ``Succession`` derives the changes from the results. Commands that a load
+test schedules do not use this module. There the simulated users already measure the outage, and waiting for a new
+leader would delay the next scheduled command.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ SUCCESSOR_S = 5.0
 POLL_PER_NODE_S = 0.005
 """The interval between two status polls, per node of the cluster. It limits the precision of the reported outage."""
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT)
-"""The signals after which a leader still leads for a moment, while it hands over."""
+"""The signals that start a graceful shutdown. A leader that gets one remains leader briefly, until it has
+handed over.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,10 +117,10 @@ class Succession:
 
 @contextmanager
 def following(cluster: Cluster, *, meanwhile: bool) -> Iterator[Succession]:
-    """Track the changes of leader that the ``with`` block causes, by polling the cluster's status.
+    """A context manager that tracks the changes of leader that its block causes, by polling the cluster's status.
 
-    The status is polled once before the block. After the block, it is polled while an election is pending, for at most
-    SUCCESSOR_S. With ``meanwhile``, a thread also polls during the block. Do not use that for ``pause``, because a poll
+    It polls once before the block. After the block, it polls until no election is pending, for at most SUCCESSOR_S. If
+    ``meanwhile`` is true, a thread also polls during the block. Pass False if the block pauses a node, because a poll
     in progress would wait for the frozen node.
     """
     succession = Succession()

@@ -19,9 +19,10 @@ DECISIONS_SHOWN = 3
 
 
 class Row(msgspec.Struct, frozen=True):
-    """The row of one group.
+    """One Raft group's row in the table of groups.
 
-    ``seats`` maps each node with a replica to its role. ``lag`` is that of the slowest replica, in log entries.
+    ``seats`` maps each node that holds a replica to its role in the group. ``lag`` is the number of log entries by
+    which the slowest replica is behind.
     """
 
     id: int
@@ -35,10 +36,10 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """All that is shown about the groups of a sharded cluster.
+    """The data to display about the Raft groups of a sharded cluster.
 
-    ``slots[i]`` is the group that owns slot i (a hash class of keys). ``decisions`` are the balancer's latest, oldest
-    first.
+    Keys are hashed to slots, and ``slots[i]`` is the group that owns slot i. ``decisions`` describes the balancer's
+    most recent decisions, oldest first.
     """
 
     settled: bool

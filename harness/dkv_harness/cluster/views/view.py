@@ -43,9 +43,12 @@ _HEALTH_STYLE = {
 WIDE = 120
 """The width of running text if there is no terminal."""
 ENDLESS = 1000
-"""The width for a table in a file or a pipe, which is so large that no cell is cut."""
+"""The line width for tables that are written to a file or a pipe. It is large enough that no cell is truncated."""
 PROGRESS_VARIABLE = "DKV_HARNESS_PROGRESS"
-"""``ui`` sets this environment variable for its commands, so that they print their progress with ``-o json``."""
+"""The environment variable that makes a subcommand print progress messages even with ``-o json``.
+
+``dkv-harness ui`` sets it for the subcommands that it runs.
+"""
 PROMOTE = "promote"
 DECISIONS = 3
 """How many of the leader's automatic membership changes are shown. ``-o json`` lists all that the leader keeps."""
@@ -68,8 +71,8 @@ class View:
     def done(
         self, sentences: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
     ) -> None:
-        """Print the messages in ``sentences``, which say what a command did, and then the status ``survey``
-        if given.
+        """Print the outcome of a command: the messages in ``sentences``, then the cluster's status (``survey``) if
+        given.
         """
         if self.as_json:
             state = _state(survey, broken) if survey is not None else {}

@@ -29,7 +29,7 @@ WRITE_BYTES_MAX = 128 << 10
 FEATURES = 1 << 0 | 1 << 5
 """The FUSE features that are enabled: ASYNC_READ and BIG_WRITES.
 
-ASYNC_DIO must stay off: with it the kernel requests no flush after an asynchronous write with O_DSYNC.
+ASYNC_DIO must stay off. If it were on, the kernel would not request a flush after an asynchronous write with O_DSYNC.
 """
 ROOT = 1
 NO_REPLACE = 1
@@ -280,7 +280,10 @@ class Session:
         return b""
 
     def _rename2(self, request: Request) -> bytes:
-        """Rename with flags. For NO_REPLACE the kernel has already refused the call if the new name exists."""
+        """Handle FUSE's RENAME2 request, a rename with the flag NO_REPLACE or EXCHANGE.
+
+        NO_REPLACE needs no check here, because the kernel has already failed the call if the new name exists.
+        """
         folder, flags = request.fields("QI")
         old, new, _ = request.names(16)
         if flags not in (NO_REPLACE, EXCHANGE):
@@ -315,7 +318,10 @@ class Session:
         return b""
 
     def _fsync(self, request: Request) -> None:
-        """Flush and reply in another thread. The descriptor cannot be closed meanwhile, since the caller is blocked."""
+        """Handle an fsync request in another thread, which also sends the reply.
+
+        The file cannot be closed meanwhile, because the calling program is blocked in its fsync.
+        """
         self._later(lambda: self._answer(request, self._flush))
 
     def _flush(self, request: Request) -> bytes:

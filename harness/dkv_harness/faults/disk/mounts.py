@@ -113,7 +113,10 @@ class Mount:
 
 @functools.cache
 def obstacle() -> str | None:
-    """Return None if a simulated power loss works on this machine, or else what is missing. The trial takes 0.3 s."""
+    """Test whether power losses can be simulated with FUSE on this machine. The test takes 0.3 s.
+
+    Return None if they can, and otherwise a message that says what is missing.
+    """
     with tempfile.TemporaryDirectory(prefix="dkv-disk-") as directory:
         file = Path(directory, "data", "unflushed")
         try:

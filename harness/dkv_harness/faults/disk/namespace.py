@@ -1,6 +1,7 @@
-"""``MountNamespace`` is the private mount namespace in which one node runs on its disk.
+"""``MountNamespace`` is a private mount namespace, in which one node runs with its simulated (FUSE) disk.
 
-Its mounts are invisible from outside, and it ends with its last process, so no mount can be left behind.
+Mounts in the namespace are invisible from outside. The namespace disappears when its last process exits, so no mount
+can be left behind.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ _MS_NODEV = 1 << 2
 _MS_REC = 1 << 14
 _MS_PRIVATE = 1 << 18
 ROUNDS_MAX = 100
-"""The most scans for processes in ``kill_others``. It rescans because a process may fork before it is killed."""
+"""The maximum number of times that ``kill_others`` scans for processes to kill.
+
+One scan is not enough, because a process may fork before it is killed.
+"""
 
 
 class MountNamespace:

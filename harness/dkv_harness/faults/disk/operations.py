@@ -29,9 +29,9 @@ from dkv_harness.faults.disk.unflushed import Durable, Extent, Lost, NameChange,
 
 CHUNK_BYTES = 1 << 20
 FILES_TOLD_MAX = 10
-"""The most files that a ``Loss`` lists.
+"""The maximum number of files that the report of a simulated power loss (``Loss``) lists by name.
 
-The limit keeps a line of faults.jsonl readable, and the reply of the disk's process within its size limit.
+The limit keeps the lines of faults.jsonl readable. It also keeps the FUSE server's reply within its size limit.
 """
 KEEP_SIZE = 1
 """The mode FALLOC_FL_KEEP_SIZE of ``fallocate``."""
@@ -72,7 +72,10 @@ class Loss:
     kept_names: int = 0
     """How many unflushed creations, removals and renames survived the power loss."""
     files: Sequence[str] = ()
-    """A description of what each of the first FILES_TOLD_MAX files lost, and then the count of the remaining files."""
+    """One line of text for each file that lost data, saying what it lost.
+
+    At most FILES_TOLD_MAX files are listed. If there are more, a last line gives their number.
+    """
 
 
 class Disk:
@@ -96,7 +99,10 @@ class Disk:
         self._written: dict[int, int] = {}
         """For each file with unflushed writes, by its inode, a descriptor through which they can be undone."""
         self._kept_links: Counter[int] = Counter()
-        """For each inode, how many of its hard links are kept in the folder ``removed``."""
+        """For each inode, the number of its hard links that the node has deleted, but that a power loss could restore.
+
+        These links are kept in the folder ``removed``.
+        """
         self._numbers = itertools.count(1)
         self.effects = 0
         """How many operations the present faults have failed or delayed."""
@@ -120,8 +126,8 @@ class Disk:
     def cut_power(self, tearing: random.Random | None = None, writeback_s: float = math.inf) -> Loss:
         """Simulate a power loss: undo the unflushed changes that are younger than ``writeback_s``.
 
-        With ``tearing``, a random part of them survives (see ``Unflushed.lose``). The node must have been sent SIGKILL.
-        Changes that it still requests have no effect.
+        If the random generator ``tearing`` is given, a random part of these changes survives (see ``Unflushed.lose``).
+        Send the node SIGKILL before calling this. Any changes that the dying node still requests are ignored.
         """
         with self._lock:
             self._has_power = False
@@ -162,7 +168,11 @@ class Disk:
             return found, 0 if kept and stat.S_ISDIR(found.st_mode) else found.st_nlink - kept
 
     def statfs(self) -> tuple[int, ...]:
-        """Return blocks (all, free, available), inodes (all, free), block size, longest name and fragment size."""
+        """Return the file system's statistics as a tuple.
+
+        The fields are: total, free and available blocks; total and free inodes; block size; maximum name length;
+        fragment size.
+        """
         found = os.statvfs(self._root)
         # This counts as an effect, because a program that checks for space first may never try to write.
         self.effects += self._faults.full
@@ -209,7 +219,9 @@ class Disk:
                 os.close(descriptor)
 
     def fallocate(self, descriptor: int, offset: int, size_bytes: int, mode: int) -> None:
-        """Extend the file by a hole if necessary. No space is reserved."""
+        """Implement ``fallocate`` by extending the file with a sparse region, if necessary. No disk space is
+        reserved.
+        """
         if mode not in (0, KEEP_SIZE):
             raise error_of(errno.EOPNOTSUPP)
         with self._lock:
@@ -218,9 +230,10 @@ class Disk:
                 self._resize(descriptor, offset + size_bytes)
 
     def flush(self, descriptor: int) -> None:
-        """Flush a file or a folder.
+        """Handle an fsync of a file or folder: mark its changes as durable.
 
-        Invariant: its changes are durable when this returns, but not yet during an injected delay.
+        Invariant: if a flush delay is injected, the changes become durable only after that delay, just before this
+        returns.
         """
         with self._lock:
             if self._faults.fsync_delay_s:
@@ -417,7 +430,10 @@ def _write_all(descriptor: int, data: bytes, offset: int) -> None:
 
 
 def _extents(descriptor: int, start: int, end: int) -> Iterator[Extent]:
-    """Yield the data between two offsets, skipping holes, of which a preallocated log has many megabytes."""
+    """Yield (offset, bytes) for the file's data between ``start`` and ``end``, skipping sparse regions (holes).
+
+    A preallocated log has many megabytes of holes.
+    """
     while start < end:
         try:
             start = os.lseek(descriptor, start, os.SEEK_DATA)

@@ -1,8 +1,8 @@
-"""The process that serves one node's disk: ``python -m dkv_harness.faults.disk.server DATA_DIRECTORY``.
+"""The FUSE server process of one node's disk: ``python -m dkv_harness.faults.disk.server DATA_DIRECTORY``.
 
-It mounts a ``Disk`` over the directory, in a mount namespace of its own, and outlives the node's restarts. Its standard
-input is a socket to the testbed, with one JSON line for each request and each reply. When the socket closes, as it does
-however the testbed ends, this process kills the node and exits.
+It mounts a ``Disk`` over the directory, in its own mount namespace, and keeps running when the node restarts. Its
+standard input is a socket to the testbed, with one JSON line for each request and each reply. That socket closes when
+the testbed exits, for whatever reason. This process then kills the node and exits.
 """
 
 from __future__ import annotations
@@ -29,9 +29,15 @@ from dkv_harness.faults.disk.operations import Disk, Faults, file_of
 
 DEVICE = "/dev/fuse"
 REMOVED = "data.removed"
-"""The folder, beside the data directory, that holds removed files which a power loss would bring back."""
+"""The name of the folder that keeps deleted files for as long as a simulated power loss could restore them.
+
+It is next to the data directory.
+"""
 FLUSHES_MAX = 64
-"""The most delayed flushes that can wait at the same time. Further ones queue, each blocking a thread of the node."""
+"""The maximum number of flushes whose injected delay can run at the same time.
+
+Further flushes wait in a queue, and the node's threads that requested them stay blocked.
+"""
 NAMESPACE_ADVICE = (
     "as root it works in most places; on Ubuntu also after "
     "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`"

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 SECTOR_BYTES = 512
 LOG_BYTES_MAX = 64 << 20
 ENTRY_BYTES = 256
-"""The fixed size that each entry of the undo log counts towards LOG_BYTES_MAX, in addition to its saved data.
+"""The overhead in bytes that is counted for each entry of the undo log, towards the limit LOG_BYTES_MAX.
 
-An append overwrites no data, so only this size limits the number of appends. A log that is full of appends can be
-undone within a few seconds.
+An entry otherwise counts only the old data that it saves. An append to a file saves none, so without this overhead the
+number of appends would be unlimited. With it, even a log full of appends can be undone within a few seconds.
 """
 FILES_MAX = 256
 """The limit on files with unflushed writes, because the disk keeps a descriptor open for each."""
@@ -42,12 +42,17 @@ Extent = tuple[int, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A write or a truncation. To undo it, give the file the size ``old_size_bytes`` and write ``old`` into it."""
+    """The undo record of a write or a truncation.
+
+    To undo the change, resize the file to ``old_size_bytes``, and write the saved pieces in ``old`` back into it.
+    """
 
     inode: int
     old_size_bytes: int
     old: tuple[Extent, ...] = ()
-    """The data that was overwritten or cut off. Holes that were cut off may be left out."""
+    """The file's previous data that was overwritten or truncated away. Truncated sparse regions (holes) may
+    be omitted.
+    """
     written: range = range(0)
     """The range of offsets that were written. It is empty for a truncation."""
     at_s: float = 0.0
@@ -71,7 +76,10 @@ class NameChange:
     old: str | None
     new: str | None
     flushed_by: frozenset[int]
-    """The inodes for which a flush makes this change durable: the affected folders, and the file with the new name."""
+    """The inodes whose fsync makes this creation, removal or rename durable.
+
+    They are the folders that it changes, and the file that gets the new name.
+    """
     kept: str | None = None
     """The path at which the disk keeps the removed or replaced file, until this change is durable."""
     is_exchange: bool = False
@@ -83,7 +91,7 @@ class NameChange:
         return [path for path in (self.old, self.new) if path is not None]
 
     def gives(self, paths: set[str]) -> bool:
-        """Whether this change makes one of ``paths`` the new name of a file."""
+        """Whether this creation, rename or exchange puts a file at one of ``paths``."""
         return self.new in paths or (self.is_exchange and self.old in paths)
 
 
@@ -121,7 +129,9 @@ class Unflushed:
     files_max: int = FILES_MAX
     names_max: int = NAMES_MAX
     _writes: dict[int, list[Write]] = field(default_factory=dict)
-    """The unflushed writes of each file, by inode. The file that has had unflushed writes for longest comes first."""
+    """The unflushed writes of each file, by inode. The files are ordered by their oldest unflushed write,
+    oldest first.
+    """
     _names: list[NameChange] = field(default_factory=list)
     _size_bytes: int = 0
 
@@ -170,8 +180,9 @@ class Unflushed:
     def lose(self, tearing: random.Random | None = None) -> Lost:
         """Simulate a power loss: empty the undo log, and return the changes that the disk must undo.
 
-        With ``tearing``, each file that can be torn keeps its changes up to a random point, which lies within a write
-        or after a truncation. A random number of the oldest creations, removals and renames are kept too.
+        If the random generator ``tearing`` is given, some changes survive. Where possible, a file then keeps its
+        changes up to a random point, either in the middle of a write or just after a truncation. A random number of the
+        oldest creations, removals and renames survive too.
         """
         writes: list[Write] = []
         torn = 0
@@ -188,10 +199,11 @@ class Unflushed:
         return Lost(writes, names[kept:][::-1], torn, names[:kept])
 
     def _take_names(self, is_flushed: Callable[[NameChange], bool]) -> list[NameChange]:
-        """Remove from the undo log the name changes that ``is_flushed`` selects, and return them.
+        """Remove the creations, removals and renames for which ``is_flushed`` is true from the undo log, and return
+        them.
 
-        A name change is a creation, removal or rename. Earlier changes on which the selected ones depend are included.
-        Changes whose paths are unrelated commute, so those that stay in the log can still be undone, newest first.
+        Earlier changes on which they depend, such as the creation of a parent folder, are removed and returned too. The
+        remaining changes can still be undone, newest first, because changes to unrelated paths can be reordered.
         """
         if not any(map(is_flushed, self._names)):
             return []

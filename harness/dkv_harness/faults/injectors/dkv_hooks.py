@@ -36,7 +36,10 @@ class DkvHooks:
         await asyncio.to_thread(self._ports.put, "clock", {name: state})
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None:
-        """Set kill points. The node sends itself SIGKILL when it has reached a point ``kill_at[point]`` more times."""
+        """Make the node kill itself with SIGKILL at named points in its code.
+
+        ``kill_at`` maps each point to a count n. The node dies the n-th time that it reaches the point after this call.
+        """
         if kill_at:
             self._arm(name, "points")
         points = {point: {"kill_at": count} for point, count in kill_at.items()}

@@ -1,9 +1,11 @@
-"""``FakeClocks`` sets the clocks of programs that have no fault hook for it, by preloading libfaketime into each node.
+"""``FakeClocks`` injects clock faults into programs without built-in support, by preloading libfaketime.
 
-libfaketime adds an offset, which it reads from a file at every call, either to the wall clock alone or to all clocks.
-So one cluster gets faults of either the wall clock or the monotonic clock, but not both. ``Skews`` computes the
-offsets. A clock's rate is emulated by changing the offset in small steps, because changing the library's own rate makes
-a monotonic clock go back.
+On every clock call, libfaketime reads an offset from a file and adds it to the time. It does so either for the wall
+clock alone or for all clocks. So a cluster can get faults of the wall clock or of the monotonic clock, but not both.
+``Skews`` computes the offsets.
+
+A fast or slow clock is emulated by changing the offset in small steps. libfaketime's own speed setting is not used,
+because changing it makes a monotonic clock go backwards.
 """
 
 from __future__ import annotations
@@ -63,7 +65,10 @@ def _library() -> Path | None:
 
 @functools.cache
 def obstacle() -> str | None:
-    """Return None if libfaketime can move the clock of ``date``, or else what is missing."""
+    """Test whether libfaketime works here, by running ``date`` with a fake time.
+
+    Return None if it works, and otherwise a message that says what is wrong.
+    """
     if (library := _library()) is None:
         return "libfaketime is not installed (Debian: libfaketime)"
     environ = {**os.environ, "LD_PRELOAD": str(library), "FAKETIME": "1999-01-01 12:00:00"}
@@ -127,9 +132,10 @@ class FakeClocks:
             self._stepping = asyncio.create_task(self._step())
 
     async def state(self, name: str) -> Mapping[str, Any]:
-        """Return the state of the node's clock, or {} if the node has not read its offset file since the last change.
+        """Return the settings of the node's fake clock, or {} if they have not taken effect yet.
 
-        A Go program never reads that file.
+        They take effect when libfaketime in the node reads the file with the clock's offset. In a Go program that never
+        happens.
         """
         if self._was_read(name):
             self._has_read.add(name)
@@ -158,7 +164,10 @@ class FakeClocks:
             self._write()
 
     def _write(self) -> None:
-        """Write all offset files, each by a rename so that no node reads half a number."""
+        """Write each node's clock offset to the file that libfaketime reads.
+
+        Each file is replaced atomically, so that a node never reads a partly written number.
+        """
         with in_words():
             for name, file in self._files.items():
                 new = file.with_suffix(".new")

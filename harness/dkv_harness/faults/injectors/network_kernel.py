@@ -116,7 +116,10 @@ def inside(network: int, function: Callable[[], T]) -> T:
 TOOL_S = 10.0
 """The timeout of one run of ``ip`` or ``nft``, which usually takes 10 ms."""
 _OUTSIDE = "DKV_HARNESS_OUTSIDE"
-"""The environment variable that ``enter_namespace`` sets to the number of the namespace that it leaves."""
+"""The environment variable in which ``enter_namespace`` stores the id of the original network namespace.
+
+``is_inside`` compares it with the current id, to verify that the process has left that namespace.
+"""
 _TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
 """The required programs, each with the Debian package that has it."""
 _SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
@@ -131,11 +134,14 @@ nft -f - <<END
 END
 unshare -n true
 """
-"""A shell script that tries everything that the kernel's network needs."""
+"""A shell script that tests whether this machine supports the network namespaces and nft rules that are needed."""
 
 
 def obstacle() -> str | None:
-    """Return None if the kernel's network works here, or else why not and what would help. The trial takes 0.1 s."""
+    """Test whether link faults can be injected with network namespaces on this machine. The test takes 0.1 s.
+
+    Return None if they can. Otherwise return a message with the reason and a possible fix.
+    """
     if not linux.has_networks():
         return "the kernel's network needs Linux"
     for tool, package in _TOOLS.items():
@@ -233,31 +239,36 @@ RELAY_TABLE = 100
 """The number of the routing table that routes all packets to the relay."""
 RELAY_PRIORITY = 100
 LOCAL_PRIORITY = 1000
-"""The priorities of two routing rules: the rule for the packet relay, and the rule for the testbed's own addresses.
+"""The priorities of two routing rules: one sends packets to the relay, and one delivers to local addresses.
 
-By default the rule for local addresses comes first, so packets to the clients would never pass through the relay.
+The relay is the thread that delays and drops packets. Its rule must come first. By default the rule for local addresses
+does, so packets to the clients would bypass the relay.
 """
 MTU_BYTES = 1500
 RELAYED_MTU_BYTES = 65_000
-"""The MTU that is used if all traffic between nodes passes through the packet relay.
+"""The MTU that is used if all traffic between nodes passes through the relay that delays and drops packets.
 
-It is about as large as on loopback, because every packet costs the relay time.
+The relay spends time on every packet, so large packets are faster. The value is close to the MTU of loopback.
 """
 CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
 class KernelNetwork:
-    """A ``LinkInjector`` of network namespaces, in which node n7 has 10.0.0.7. Close it when the nodes have ended."""
+    """A ``LinkInjector`` that runs each node in its own network namespace, and injects link faults in the kernel.
+
+    A node's number determines its address: n7 has 10.0.0.7. Call ``close`` after the nodes have exited.
+    """
 
     name = "kernel"
 
     def __init__(self, *, for_this_thread: bool = False, base_delay_s: float = 0.0) -> None:
-        """Set up the current network namespace as the *hub*, which routes between the nodes' namespaces.
+        """Set up the current network namespace as the *hub*, which routes packets between the nodes' namespaces.
 
-        Every link between nodes has the delay ``base_delay_s``, and injected delays add to that. Raises Refused unless
-        the process was started by ``enter_namespace``, so that the machine's own network is never changed. With
-        ``for_this_thread``, the hub is instead a new namespace, in which this thread and the threads that it starts
-        stay for good.
+        Every link between nodes has the delay ``base_delay_s``, and injected delays are added to it.
+
+        The machine's own network must never be changed. So this raises Refused unless the process was started by
+        ``enter_namespace``. Alternatively, pass ``for_this_thread`` to create a new namespace as the hub. The calling
+        thread, and all threads that it starts, then stay in that namespace permanently.
         """
         if for_this_thread:
             _leave_for_a_hub()
@@ -391,14 +402,16 @@ class KernelNetwork:
         return self._relay.effects[self._pair(link)] if self._relay else 0
 
     async def dropped(self, links: Iterable[Link]) -> dict[Link, int]:
-        """How many packets the cuts of each link have dropped so far."""
+        """Return, for each link, the number of packets that were dropped so far because the link was cut."""
         counts = dropped_in(await asyncio.to_thread(run, "nft", "list", "set", *TABLE.split(), "dropped", script=""))
         return {link: counts.get(self._pair(link), 0) for link in links}
 
     async def reset(self, name: str, *, of_clients: bool) -> int:
-        """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were.
+        """Reset TCP connections of the node ``name``, and return how many were reset.
 
-        ``ss`` lists only what it has closed, so a kernel without CONFIG_INET_DIAG_DESTROY gives 0.
+        If ``of_clients`` is true, these are its connections with clients, and otherwise those with the other nodes. The
+        result is 0 on a kernel without CONFIG_INET_DIAG_DESTROY, because ``ss`` lists only the connections that it has
+        really closed.
         """
         others = [HUB] if of_clients else [address for node, address in self.addresses.items() if node != name]
         wanted = " or ".join(f"dst {address}" for address in others)
@@ -407,11 +420,14 @@ class KernelNetwork:
         return len(closed.splitlines())
 
     async def heal(self) -> None:
-        """Remove all cuts and shapes."""
+        """Remove all link faults: cuts, and degradations such as delay or loss."""
         await asyncio.to_thread(self.set_links, Broken())
 
     def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        """Test each link by sending a datagram. This works for paused and dead nodes too, whose namespaces remain."""
+        """Return whether each link currently passes traffic, by sending a test datagram over it.
+
+        This also works for paused and dead nodes, because their network namespaces still exist.
+        """
         unheard = {os.urandom(TOKEN_BYTES): link for link in links}
         with ExitStack() as stack:
             ends = {name: stack.enter_context(self._datagrams(name)) for name in set[str]().union(*links)}

@@ -66,7 +66,10 @@ _IFF_TUN = 0x0001
 _IFF_NO_PI = 0x1000
 PACKET_BYTES_MAX = 1 << 16
 PACKETS_MAX = 50_000
-"""The limit on packets in flight, which is 75 MB of the usual size. Further ones are dropped."""
+"""The maximum number of packets that the relay holds at a time. Further packets are dropped.
+
+With packets of the usual size, this is 75 MB.
+"""
 WAKE_S = 0.00008
 """How much earlier than its due time the relay sends a packet.
 
@@ -77,7 +80,10 @@ IDLE_S = 0.1
 
 
 def obstacle() -> str | None:
-    """Return None if a process in its own network namespace can run a relay, or else what is missing."""
+    """Check whether the packet relay can run here, which requires access to the tun device.
+
+    Return None if it can, and otherwise a message that says what is missing.
+    """
     try:
         os.close(os.open(DEVICE, os.O_RDWR))
     except OSError as error:

@@ -15,10 +15,10 @@ from dkv_harness.interfaces import CLIENTS, Link
 
 
 class SplitNetwork:
-    """A ``LinkInjector`` that splits the link faults between two mechanisms.
+    """A ``LinkInjector`` that combines two mechanisms for link faults.
 
-    ``cutter`` applies all cuts, and the delays and losses between clients and nodes. The function ``shape`` applies the
-    delays and losses between nodes.
+    The injector ``cutter`` applies every cut. It also applies delays and losses on the links between clients and nodes.
+    The function ``shape`` applies delays and losses on the links between nodes.
     """
 
     def __init__(self, cutter: LinkInjector, shape: Callable[[Broken], object]) -> None:

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
     import random
 
 CUT_S = (0.8, 3.5)
-"""The range of the fault's duration. It spans from less than the longest client timeout to more than that timeout."""
+"""The range from which the duration of a network fault between clients and nodes is drawn.
+
+It includes durations both below and above the longest client timeout.
+"""
 
 
 class ClientShaping(Shaping):

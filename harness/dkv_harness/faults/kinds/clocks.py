@@ -25,17 +25,20 @@ SKEWED_S = (1.0, 8.0)
 HASTE = (2.0, 3.0)
 LATE_S = (0.07, 0.14)
 HASTY_S = (2.0, 4.0)
-"""The ranges from which the fault ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration
-(HASTY_S).
+"""The ranges from which the fault ``hasty-leader`` draws its parameters. The fault speeds up the leader's clock.
 
-On the leader's fast clock, a request that takes two link delays exceeds a short client deadline (0.3 s), although it
-completes soon afterwards. The leader still receives replies from a majority within 1.2 s on its own clock, so it does
-not step down.
+HASTE is the clock's speed, LATE_S the link delay, and HASTY_S the fault's duration. They are chosen so that, by the
+leader's fast clock, a request that takes two link delays exceeds a short client deadline (0.3 s), but completes soon
+afterwards. By the same clock, a majority still replies within 1.2 s, so the leader does not step down.
 """
 
 
 class ClockKind(Kind):
-    """Base of the clock faults. ``which`` is the clock (monotonic or wall), ``setting`` is jump_s or rate."""
+    """The base class of the clock faults.
+
+    ``which`` names the clock: monotonic or wall. ``setting`` names what the fault changes: ``jump_s`` for a jump, or
+    ``rate`` for the clock's speed.
+    """
 
     family = Family.CLOCK
     needs = frozenset({Ability.CLOCK})
@@ -103,10 +106,11 @@ class HastyLeader(ClockRate):
         return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
-        """Return ``cluster.spare``: the fault counts as taking out as many voters as the cluster can afford to lose.
+        """Return the number of voters that the planner should treat as unavailable during this fault.
 
-        A plan therefore never overlaps two of these faults. Their delays would add up, and together with several fast
-        clocks that would prevent every election.
+        The result is ``cluster.spare``, the most that the cluster can lose, so that the planner never overlaps two of
+        these faults. Their link delays would add up, and together with several fast clocks that would prevent every
+        election.
         """
         return cluster.spare
 

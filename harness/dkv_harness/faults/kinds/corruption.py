@@ -29,16 +29,17 @@ STOPPED_SHARE = 0.25
 A graceful stop leaves different files than a kill.
 """
 UNDECIDED_S = 5.0
-"""How long after the end of a membership fault an unanswered request to remove a node may still take effect.
+"""How long a request to remove a node may still take effect if it got no answer.
 
-A node that is still a voter after that time is assumed to remain one.
+The time counts from the end of the fault that sent the request. If the node is still a voter after this time, the
+removal is assumed to have failed.
 """
 SPARE_S = UNDECIDED_S + 1.0
 POLL_S = 0.2
-"""The timeout (SPARE_S) and poll interval (POLL_S) for ``victims`` to wait until a node may be damaged.
+"""The poll interval of ``victims`` while it waits until a node's files may be damaged. SPARE_S is the timeout.
 
-That requires that every Raft group can afford to lose a voter. The wait is needed because a membership change may be
-under way or have an unknown outcome.
+Damage is allowed only if every Raft group can afford to lose a voter. That may be temporarily untrue while a membership
+change is under way or has an unknown outcome.
 """
 SEGMENT = "segment-"
 CHECKPOINT = "checkpoint"

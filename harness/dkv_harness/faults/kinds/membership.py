@@ -25,7 +25,10 @@ T = TypeVar("T")
 
 CHANGED_S = (0.5, 3.0)
 SLOW_S = (0.08, 0.2)
-"""Range of link delays for ``slow-remove``: a change takes several delays, and heartbeats still arrive in time."""
+"""The range of link delays for the fault ``slow-remove``, which removes a node over slow links.
+
+The removal takes several such delays. They are short enough that heartbeats still arrive in time.
+"""
 UNDER_WAY_S = 0.6
 """The wait between delaying the links and removing the node, so that even the slowest link has messages in flight."""
 RETRY_TIMEOUT_S = 8.0
@@ -34,9 +37,9 @@ AGAIN_S = 0.3
 WHOLE_S = 8.0
 """How long to wait for a leader after a partition, before checking which nodes are still members."""
 ABSENT_S_MAX = 6.0
-"""The maximum time for which a follower is cut off so that it misses a membership change.
+"""The maximum time for which a follower is cut off in order to make it miss a membership change.
 
-The limit applies if the change does not finish, perhaps because it needs that follower.
+The limit matters if the change does not finish, for example because it cannot commit without that follower.
 """
 TRIM_S = 1.2
 """How long a follower stays cut off after a membership change that it is meant to miss.
@@ -86,7 +89,10 @@ async def _are_voters(world: World, names: Collection[str], *, expected: bool) -
 
 
 async def replace_removed(world: World, names: Iterable[str]) -> None:
-    """Clean up after removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
+    """Restore the cluster's size after removal requests whose outcome is unknown.
+
+    For each node in ``names`` that is no longer a voter, finish its removal and add a new node.
+    """
     await poll_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
     voters = agreed_voters(world)
     for name in names:
@@ -135,11 +141,12 @@ class MembersKind(Kind):
 
 
 class Add(MembersKind):
-    """A fault that adds a node to the cluster. Healing makes that node leave again.
+    """A fault that adds a node to the cluster. When the fault is healed, that node leaves again.
 
-    With the parameter ``absent_follower``, one follower is cut off during the join, and a different one during the
-    leave. Each must learn of the missed change later, perhaps from a snapshot. If one follower missed both changes, its
-    outdated list of voters would end up correct by accident.
+    With the parameter ``absent_follower``, one follower is cut off while the node joins, and a different follower while
+    it leaves. Each must learn of the change that it missed later, perhaps from a snapshot. Two different followers are
+    used because a follower that missed both changes would end up with the correct list of voters without learning
+    anything.
     """
 
     name = "add"
@@ -148,9 +155,9 @@ class Add(MembersKind):
         return Draft(milli(rng.uniform(*CHANGED_S)))
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """Return the variant in which a follower misses the change, for every ``turn``.
+        """Always return the variant of this fault in which a follower is cut off and misses the join.
 
-        The other membership faults already add nodes to a healthy cluster.
+        A plain join needs no variant here, because healing the other membership faults already tests it.
         """
         return Draft(ABSENT_S_MAX, parameters={"absent_follower": True})
 

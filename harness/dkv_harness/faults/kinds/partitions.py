@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     import random
 
 CUT_S = ((0.5, 1.6), (1.6, 4.5))
-"""Two ranges of durations. The first is around the election timeout, so that messages sent before the cut arrive under
-a new leader. The second is long enough for the two sides to diverge, and to fill a log.
+"""The two ranges from which a partition's duration is drawn.
+
+The short range is close to the election timeout, so that messages sent before the cut arrive after a new leader is
+elected. The long range gives the two sides time to diverge, and to fill a log.
 """
 
 

@@ -1,10 +1,10 @@
-"""Power losses, which discard unflushed data, and crashes at named points in a node's code.
+"""Faults that simulate a power loss, which discards unflushed data, or crash a node at a named point in its code.
 
-Neither may lose an acknowledged write or make a node vote twice in a term.
+A correct node survives both without losing an acknowledged write or voting twice in a term.
 
-A power loss is simulated in one of two ways. With the fault hook that is built into dkv, the node is told to keep its
-writes in memory until they are synced ("volatile"), and is killed a while later. On the testbed's own FUSE disks
-(``World.disks``) everything unflushed is undone, unless it is older than ``Disks.writeback_s``.
+A power loss is simulated in one of two ways. With dkv's built-in fault injection, the node is told to keep its writes
+in memory until they are synced ("volatile"), and is killed a while later. With the testbed's FUSE disks
+(``World.disks``), all unflushed changes are undone, except those older than ``Disks.writeback_s``.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ election timeout, so that no election starts.
 SLOW_LEADER = {"slow_leader": True, "fsync_delay_s": 0.25, "volatile_s": 1.0}
 """The parameters of the variant of ``power-loss-slow-disks`` in which the leader's disk is slow.
 
-The disk is slow for several flushes, but not for so long that the leader transfers its leadership.
+The disk stays slow long enough to delay several flushes, but not so long that the leader hands over its leadership.
 """
 LAST_S = 12.0
 POLL_S = 0.1
@@ -54,11 +54,16 @@ POLL_S = 0.1
 poll interval. The followers need some seconds of processor time to start, and then an election.
 """
 ALONE_S = 2.5
-"""The time that the followers usually need to restart and elect a leader. It is part of the planned duration."""
+"""The time that the followers usually need to restart and elect a leader in ``power-loss-slow-disks``.
+
+The fault's planned duration includes this time.
+"""
 SHORT_S = (0.3, 1.2)
 BLINK_S = (0.1, 0.4)
-"""The ranges of the time before the power loss (SHORT_S) and of the downtime after it (BLINK_S), in
-``power-loss-slow-disks``. Together with the restart they add up to about the longest outage that a plan allows.
+"""The range of the nodes' downtime after the power loss in the fault ``power-loss-slow-disks``.
+
+SHORT_S is the range of the time before the power loss. These two times plus the restart are about as long as the
+longest outage that a plan allows.
 """
 ALL_SHARE = 0.5
 UNEVEN_SHARE = 0.5
@@ -70,8 +75,10 @@ The stall reliably exposes a node that replies before its flush has finished. Wi
 only if the kill fell into the millisecond of the flush.
 """
 STALLED = {"fsync_delay_s": 5.0}
-"""The disk fault that stalls the flushes. Its delay is long because a busy testbed may kill the nodes late. If the kill
-comes later still, the flushes finish and their data survives.
+"""The disk fault that blocks a node's flushes just before a simulated power loss.
+
+The delay is long because, on a busy machine, the testbed may be late in killing the nodes. If it is more than this
+late, the flushes finish and their data survives.
 """
 
 
@@ -102,11 +109,11 @@ async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random |
 
 
 async def _stall_torn_writes(world: World, nodes: Sequence[str]) -> tuple[str, ...]:
-    """Make these nodes stall in their next flush. Return the nodes that now have a partly written (torn) write on disk.
+    """Make these nodes hang in their next flush. Return the nodes that now have a partly written (torn) write on disk.
 
-    A write is incomplete only until its flush, so a kill at a random moment would hardly ever tear one. The leader is
-    stalled last, because it sends no more entries once it is stalled. The leader is also sent one write, in case the
-    clients send none.
+    This is needed because a write is incomplete only until its flush, so a kill at a random moment would hardly ever
+    tear one. The leader is made to hang last, because it then sends no more entries for the followers to write. One
+    write is sent to the leader, in case the clients send none.
     """
     has_torn = {}
 
@@ -200,12 +207,14 @@ class TornWrite(PowerLoss):
 class SlowDiskPowerLoss(PowerLoss):
     """Cuts the power of all nodes while the followers' disks are slow, and restarts the old leader last.
 
-    The followers then elect a leader among themselves, so they must still have everything that they acknowledged. With
-    the parameter ``uneven`` one follower keeps its fast disk, so that it is the only follower with all committed
-    entries. The slow followers restart before that one, and so stand for election first.
+    The followers must then elect a leader among themselves. This exposes a follower that acknowledged entries before it
+    had flushed them.
 
-    With ``slow_leader`` the slow disks are those of a bare majority that includes the leader. That majority restarts
-    first, so the leader must not have counted a copy that it had yet to flush.
+    With the parameter ``uneven``, one follower keeps a fast disk, so that it is the only follower with all committed
+    entries. The slow followers restart before it, and so become candidates first.
+
+    With the parameter ``slow_leader``, the disks of a minimal majority that includes the leader are slow, and that
+    majority restarts first. This exposes a leader that counted its own unflushed copy of an entry towards a commit.
     """
 
     name = "power-loss-slow-disks"
@@ -383,9 +392,9 @@ AWAY_S is how long the follower is cut off, so that the others trim the log entr
 that it then has to reconnect and receive the snapshot.
 """
 OFTEN = ("vote.before_commit", "vote.after_commit", "answer.before", "answer.before", "answer.before", "send.after")
-"""Crash points that are drawn more often than the others, by being listed in addition to ``POINTS``.
+"""The crash points that are chosen more often than others. They are added to ``POINTS`` as extra candidates.
 
-A crash at one of them happens during a vote, or leaves writes that were applied but never answered.
+A crash at one of them interrupts a vote, or leaves writes that were applied but never answered.
 """
 FREQUENT = ("append.", "send.", "answer.", "apply.")
 """Prefixes of the points that are reached hundreds of times a second. The others are reached rarely, or once."""

@@ -18,12 +18,16 @@ DOWN_S = (0.2, 2.5)
 OUTAGE_S = (0.1, 2.0)
 """Range of downtimes for all nodes at once. Restarting them together adds some seconds on two cores."""
 PAUSE_S = ((0.6, 1.4), (1.4, 3.5))
-"""Two ranges of pause lengths. The first is around the election timeout, so that a paused leader is replaced but may
-still believe that it leads. After a pause from the second range, the leader must notice that it was deposed.
+"""The two ranges from which the duration of a pause is drawn.
+
+The short range is close to the election timeout, so a paused leader is replaced but may still believe that it leads
+when it resumes. After a pause from the long range, the leader must notice that it was deposed.
 """
 FOLLOWERS_PAUSE_S = (0.4, 1.8)
-"""Range of durations of ``pause-followers``: around the time in which a leader must hear from a majority (1.2 s), and
-longer than the short client timeouts.
+"""The range of durations of the fault ``pause-followers``.
+
+It lies around 1.2 s, the time after which a leader steps down if no majority has replied. It also exceeds the short
+client timeouts.
 """
 WAITING_READS_S = 0.05
 """How long to wait for reads to queue in a paused node's sockets, so that it handles them first when it resumes."""
@@ -35,7 +39,10 @@ can reach one peer and not another.
 ELECTION_POLL_S = 0.05
 """The poll interval while an election is watched. A round of voting over slow links takes some hundred milliseconds."""
 ELECTED_S = 5.0
-"""How long to wait for a new leader: an election timeout, votes over slow or reopened links, perhaps a second try."""
+"""The timeout for a new leader to be elected.
+
+It covers an election timeout, the voting over slow or newly restored links, and possibly a second round of voting.
+"""
 
 
 def draw_targets(rng: random.Random, cluster: ClusterShape) -> tuple[str, ...]:
@@ -164,9 +171,9 @@ async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Rand
 
 
 async def poll_for(world: World, seconds: float) -> None:
-    """Poll the nodes' status for ``seconds``, so that short-lived votes and leaders are recorded.
+    """Poll the nodes' status frequently for ``seconds``, so that short-lived votes and leaders are recorded.
 
-    Each new leader is sent reads as soon as it is seen.
+    Whenever a new leader appears, read requests are sent to it immediately.
     """
     end = world.clock() + seconds
     led = world.survey.term
@@ -218,9 +225,10 @@ class RestartAll(Stop):
 
 
 class Pause(Kind):
-    """Pauses some nodes with SIGSTOP, which they cannot notice.
+    """Pauses some nodes with SIGSTOP. A node is not notified that it was paused.
 
-    Reads are waiting in a node's sockets when it resumes. A deposed leader must not answer them from its old state.
+    Just before a node resumes, read requests are sent to it, so that it handles them first. This tests that a leader
+    that was deposed during the pause does not answer them from its outdated state.
     """
 
     name = "pause"

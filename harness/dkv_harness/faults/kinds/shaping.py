@@ -1,4 +1,4 @@
-"""Faults that shape the links between nodes: messages are delayed, reordered, duplicated, lost or throttled."""
+"""Faults that degrade the links between nodes: messages are delayed, reordered, duplicated, lost or throttled."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Shaping(Kind):
         return Draft(milli(rng.uniform(*SHAPED_S)), target, {"shape": shape})
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
-        """Draw the fields of a Shape."""
+        """Return random settings for the link fault, such as its delay, as a dict of ``Shape`` fields."""
         return {name: milli(rng.uniform(*bounds)) for name, bounds in self.bounds.items()}
 
     def strongest(self) -> dict[str, Any]:
@@ -50,7 +50,7 @@ class Shaping(Kind):
         return {name: most for name, (_, most) in self.bounds.items()}
 
     def links(self, node: str, nodes: Sequence[str]) -> list[Link]:
-        """Return the links to shape for the target ``node``."""
+        """Return the directed links that the fault degrades if its target is ``node``."""
         return [link for other in nodes if other != node for link in ((node, other), (other, node))]
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
@@ -68,7 +68,10 @@ class Shaping(Kind):
 
 
 class Delay(Shaping):
-    """Delays every message equally: by around a heartbeat interval, at most a third of an election timeout."""
+    """Delays every message by the same time.
+
+    The delay is about one heartbeat interval, and at most a third of an election timeout.
+    """
 
     name = "delay"
     bounds: ClassVar = {"delay_s": (0.005, 0.2)}
@@ -142,5 +145,9 @@ class LateEntries(Shaping):
         return Draft(milli(rng.uniform(*SHAPED_S)), ("follower",), {"shape": shape})
 
     def vary(self, draft: Draft, turn: int) -> Draft:
-        """On odd turns, target the leader instead of a follower, so that the entries are delayed for all followers."""
+        """If the counter ``turn`` is odd, target the leader instead of a follower, which delays entries for all
+        followers.
+
+        ``turn`` grows with each use of this fault, so the two variants alternate.
+        """
         return replace(draft, targets=("leader",)) if turn % 2 else draft

@@ -28,13 +28,18 @@ if TYPE_CHECKING:
 
 MOVING_S = (0.5, 3.0)
 IDLE_SLOTS = (0, 1, 4, 16)
-"""The possible numbers of additional slots (hash classes of keys) to move along with a slot that clients are using."""
+"""The choices for how many extra slots a slot move includes, besides the one slot that clients are using.
+
+A slot is one of the 256 hash classes of keys.
+"""
 UNSEEN = "(it was not seen to finish)"
 REST_S = 0.1
 """The pause between two moves of slots or replicas, so that clients can write to the new owner in between."""
 UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
-"""The choices for the time from requesting a move to killing a leader, in ``kill-in-move``. A move takes several Raft
-round trips, each of a millisecond on an idle machine and of tens of milliseconds on a busy one.
+"""The choices for the time between requesting a move of slots and killing a leader, in the fault ``kill-in-move``.
+
+A move takes several Raft round trips. Each takes a millisecond on an idle machine, and tens of milliseconds on a busy
+one.
 """
 
 
@@ -91,10 +96,10 @@ class ShardsKind(Kind):
 
 
 class Moves(ShardsKind):
-    """Base of the faults that repeatedly move slots, replicas or leaderships for their whole duration, at least once.
+    """The base class of the faults that keep moving slots, replicas or leaderships while they are active.
 
-    If the request for a move times out, the move may still be running, so it is unknown whether the fault has had an
-    effect.
+    At least one move is always requested. If a request times out, the move may still be in progress, so it is unknown
+    whether the fault has had an effect.
     """
 
     @abstractmethod
@@ -239,7 +244,10 @@ class IsolateGroupLeader(IsolateLeader):
 
 
 class KillInMove(Kill):
-    """Kills a leader while slots move: that of the source group, the target group, or group 1, which coordinates."""
+    """Kills a leader while slots (hash classes of keys) are being moved between Raft groups.
+
+    The victim leads the source group, the target group, or group 1, which coordinates the move.
+    """
 
     name = "kill-in-move"
     family = Family.SHARDS

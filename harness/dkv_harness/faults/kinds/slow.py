@@ -1,8 +1,9 @@
-"""Generates a kind of chaos fault from the definition of a simple fault, such as a slow disk.
+"""Generates a fault for chaos runs from the definition of a simple fault, such as a slow disk.
 
-The generated fault applies the example value of the definition to one node for some seconds. The fault family ``slow``
-is built in this way. The affected node stays up and connected, and can be told from a healthy node only by comparing
-the two. These faults therefore exercise the transfer of the leadership, and clients that ask a second node.
+The generated fault applies the example value from that definition to one node, for a few seconds. All faults of the
+family ``slow`` are built in this way. The affected node stays up and connected, and seems unhealthy only in comparison
+with the other nodes. These faults therefore test that a slow leader hands over its leadership, and that clients try a
+second node.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ if TYPE_CHECKING:
     import random
 
 SLOW_S = (3.0, 8.0)
-"""The range of the fault's duration: from about when a slow leader is detected to well after it has handed over."""
+"""The range of durations of a fault that slows a node down.
+
+The shortest is about the time needed to detect a slow leader. The longest lasts well beyond that leader's handover.
+"""
 
 
 class FromDefinition(Kind):
@@ -60,6 +64,9 @@ _INJECTED_BY: dict[Part, type] = {
 
 
 def kind_of(fault: SimpleFault) -> type[Kind]:
-    """Return a kind of the family ``slow`` that has the fault's name and injects it."""
+    """Create a ``Kind`` subclass that injects the simple ``fault`` in chaos runs.
+
+    The class has the same name as the fault, and belongs to the fault family ``slow``.
+    """
     fields = {"definition": fault, "name": fault.name, "family": Family.SLOW, "needs": frozenset({fault.needs})}
     return type(fault.name, (FromDefinition, _INJECTED_BY[fault.part]), fields)

@@ -1,15 +1,16 @@
 """The ``Dealer`` chooses the cluster, workloads, settings and faults for each run of ``chaos --budget``.
 
-That command fills a time budget with short runs. This is swarm testing: short runs with few features each reach states
-that one run with all features does not, because features suppress one another. But a budget has only a few dozen runs,
-and independent random draws would miss much. So each choice goes to the option that has been used least, and the seed
-only breaks ties.
+That command fills a time budget with many short runs, each with only a few features. This is swarm testing. It reaches
+states that a single run with all features would not, because features suppress one another. A budget has room for only
+a few dozen runs, so independent random choices would leave many options untested. The dealer therefore always picks the
+least used option, and uses the seed only to break ties.
 
-Every third run consists of episodes (steps that interrupt Raft activities), which take up to half of the time. These
-runs and a few others have a ``Focus``: they test Raft or storage on a small cluster, with no other workload and no
-optional feature.
+Every third run consists of *episodes*, which are steps that interrupt Raft activities such as elections. Such runs take
+up to half of the time. They and a few others have a ``Focus``: they test only Raft or storage, on a small cluster,
+without additional workloads or optional features.
 
-Invariant: the same ``Offer``, seed, time limits and reports of effective faults give the same runs.
+Invariant: the runs are determined by the ``Offer`` (the available options), the seed, the time limits, and the reports
+of which faults had an effect.
 """
 
 from __future__ import annotations
@@ -45,8 +46,9 @@ RUN_S = 20.0
 Four consecutive faults fit into it, and it is long compared with the start of a cluster.
 """
 RUN_S_MIN = 8.0
-"""The minimum length of a run, which is used to fill the remaining time of ``chaos --budget``. Two faults fit
-into it.
+"""The minimum length of a run under ``chaos --budget``. Two faults fit into it.
+
+Runs this short are used only to fill the time that remains at the end of the budget.
 """
 STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
 DKV_RATES = (60.0, 150.0, 150.0, 450.0)
@@ -65,10 +67,11 @@ SECURITY = ("", "", "", "", "tokens", "tokens", "tls", "production")
 SLOWER = 3
 """When a run without a verdict is retried, its planned throughput is divided by this factor."""
 FEW_CLIENTS = 4
-"""The number of clients in the retry of an undecided run, and in runs in which more would hinder one another.
+"""A reduced number of clients, for runs that the usual number would overload.
 
-There are two such cases. With TLS, each timeout costs a handshake with each node. The workload ``list-append`` has so
-few keys that its transactions across Raft groups conflict.
+It is used when a run without a verdict is retried. It is also used with TLS, where each timeout costs a new handshake
+with each node. Finally, it is used for the workload ``list-append``, which has so few keys that its transactions across
+Raft groups conflict.
 """
 HARSH_KINDS = 4
 MILD_KINDS = 4
@@ -77,12 +80,15 @@ MILD_KINDS = 4
 The harsh faults are injected one after the other, and the mild faults overlap them.
 """
 SHARD_KINDS = 2
-"""How many kinds of faults of the family ``shards`` get priority in a sharded run. No other run can use them."""
-MISSES_PER_TURN = 3
-"""How many runs in which a kind of fault had no effect count as one use of that kind.
+"""How many kinds of faults from the family ``shards`` are given priority in a run with a sharded cluster.
 
-The least used kinds are chosen first, so without this rule a kind that never has an effect could use up the whole time
-budget.
+They get priority there because runs without sharding cannot use them.
+"""
+MISSES_PER_TURN = 3
+"""The number of ineffective uses of a kind of fault that count as one effective use.
+
+Each run gets the kinds with the fewest uses. If ineffective uses did not count at all, a kind that never has an effect
+would be chosen forever, and would use up the whole time budget.
 """
 FIRST_KINDS = (Kill.name, Pause.name, IsolateLeader.name, PowerLoss.name, Add.name, Leave.name)
 """The faults that every real cluster encounters. They are scheduled first, so that even a short budget tests them."""
@@ -100,16 +106,17 @@ They make small runs take the code paths that are otherwise reached only by larg
 SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
 """dkv settings with which a node that was absent for one second needs a snapshot to catch up."""
 FOCUS_RATE = 300.0
-"""The planned operations per second on dkv in a run that tests a single ``Focus``.
+"""The planned operations per second in a dkv run that tests a single subject (a ``Focus``).
 
-Such a run has no additional workloads, and so has their CPU time available.
+Such a run has no additional workloads, which leaves more CPU time for its own operations.
 """
 DAMAGE_KINDS = (FlipBit.name, ZeroBlock.name, CutFile.name)
 """The file corruption faults of a storage run. There are three, so that each of dkv's file types gets one."""
 STORAGE_KINDS = (SlowDiskPowerLoss.name, *DAMAGE_KINDS)
 """The kinds of faults in a run that focuses on storage.
 
-Each has several variants, which one use of the kind per budget would not cover.
+They get runs of their own because each has several variants. Using each kind only once per time budget would not cover
+them all.
 """
 STORAGE_RUN_S = 25.0
 """The length of a run that focuses on storage.
@@ -125,8 +132,8 @@ because a snapshot from the leader would replace, and so hide, data that a node 
 EPISODES_RUN_S = 47.0
 """The length of a run that consists of episodes (steps that interrupt Raft activities).
 
-It is about as long as the two preceding runs together, including their starts and final checks. If it were longer, a
-budget of ten minutes would not reach every workload.
+Every third run is of this type. It lasts about as long as the other two runs together, including their starts and final
+checks. If it were longer, a budget of ten minutes would be too short to run every workload.
 """
 EPISODE_NODES = (3, 3, 3, 3, 5)
 """The cluster sizes for runs that consist of episodes. All are odd.
@@ -141,7 +148,10 @@ IDLE_EVERY = 4
 
 
 class Focus(StrEnum):
-    """The single subject of a run that has no additional workloads and no optional features."""
+    """The one subject that a focused run of ``chaos --budget`` tests.
+
+    A focused run has no additional workloads and no optional features.
+    """
 
     EPISODES = "episodes"
     """The run interrupts Raft activities, such as elections, and checks that a majority serves while the
@@ -160,10 +170,10 @@ FOCUS_CYCLE = (
     *(None, Focus.LATENCY, Focus.EPISODES),
     *(None, None, Focus.EPISODES),
 )
-"""The repeating sequence of the runs' focuses, where None is a run with mixed features.
+"""The repeating sequence that gives each run of ``chaos --budget`` its ``Focus``. None means a mix of features.
 
-The first two runs have no focus, so that even a short budget includes the workload ``owners`` and the faults in
-FIRST_KINDS.
+The sequence begins with two mixed runs, so that even a short time budget includes the workload ``owners`` and the
+faults in FIRST_KINDS.
 """
 
 
@@ -181,8 +191,9 @@ class Size:
 
 @dataclass(frozen=True, kw_only=True)
 class Fixed:
-    """The options that the user has fixed on the command line. If one is None, or False for a flag, it is chosen per
-    run.
+    """The options that the user has set on the command line, which apply to every run of ``chaos --budget``.
+
+    An option that is None, or a flag that is False, was not set. The ``Dealer`` chooses its value for each run.
     """
 
     duration_s: float | None
@@ -212,7 +223,7 @@ class Offer:
     fixed: Fixed
     is_dkv: bool
     elects_by_majority: bool = False
-    """Whether the system promises that a majority serves without the other nodes."""
+    """Whether the system promises to keep serving requests as long as a majority of its nodes is available."""
     has_only_episodes: bool = False
 
     def episode_kinds(self, size: Size, seed: int) -> tuple[str, ...]:
@@ -254,12 +265,12 @@ class Deal:
     round_trip_s: float | None
     flush_s: float | None
     first_turns: Mapping[str, int]
-    """For each kind of fault, the ``turn`` that ``draw_in_turn`` gets for its first fault in this run.
+    """For each kind of fault, the start value of its ``turn`` counter in this run.
 
-    The turn is a counter that selects the fault's target role and variant.
+    ``draw_in_turn`` uses that counter to cycle through the fault's target roles and variants.
     """
     idle_faults: tuple[str, ...] | None
-    """The kinds of fault in the idle phase, or None if the run has no such phase."""
+    """The kinds of faults to inject during the idle phase at the end of the run, or None if there is no such phase."""
     focus: Focus | None = None
 
     @property
@@ -300,12 +311,13 @@ class Dealer:
         """For each workload, the number of runs for which it was chosen."""
         self._deals = 0
         self._shared: set[str] = set()
-        """The workloads that have run beside another."""
+        """The workloads that have already been run as an additional workload, alongside a run's main workload."""
         self._fired = Counter[str]()
         self._missed = Counter[str]()
         self._waiting: dict[str, list[int]] = {}
-        """For each ``topic`` passed to ``_in_turn``, the indexes of the choices that are still unused in the current
-        round.
+        """The state of ``_in_turn``, which draws choices without replacement.
+
+        For each ``topic``, it holds the indexes of the choices that have not been drawn yet.
         """
 
     @property
@@ -319,7 +331,7 @@ class Dealer:
         return self._fixed.duration_s or RUN_S_MIN + (self._fixed.every_s or self._fixed.lasting_s or 0.0)
 
     def deal(self, longest_s: float) -> Deal:
-        """Choose the next run, which lasts for ``longest_s`` at most."""
+        """Choose the configuration of the next run. The run will last at most ``longest_s``."""
         size = min(self._offer.sizes, key=lambda size: (size.is_sharded, size.nodes))
         focus = self._focus(size)
         if focus is None:
@@ -383,7 +395,10 @@ class Dealer:
         )
 
     def _focus(self, size: Size) -> Focus | None:
-        """Return the next run's focus, if one is due and the options and the system allow it."""
+        """Return the single subject (``Focus``) that the next run should test, or None for a run with mixed features.
+
+        The result is also None if the user's options or the system rule out the subject that is due.
+        """
         if self._offer.has_only_episodes:
             return Focus.EPISODES
         focus = FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)]
@@ -447,11 +462,10 @@ class Dealer:
         )
 
     def _storage_turns(self) -> dict[str, int]:
-        """Return the kinds of faults for a run that focuses on storage, in order, each with the ``turn`` that picks its
-        variant.
+        """Return the kinds of faults for a run that focuses on storage, in the order in which they are injected.
 
-        The turns are chosen so that each type of file is damaged once. The checkpoint is damaged last, because early in
-        a run the nodes have none.
+        Each kind is mapped to the number (``turn``) that selects its variant. The numbers are chosen so that each type
+        of file is damaged once. A checkpoint is damaged last, because early in a run the nodes have none.
         """
         first_turn = self.next_seed * len(PREFERRED_FILES) + PREFERRED_FILES.index(CHECKPOINT) + 1
         damaging = random.Random(f"dkv-storage {self.next_seed}").sample(DAMAGE_KINDS, len(DAMAGE_KINDS))
@@ -499,9 +513,10 @@ class Dealer:
         return WORKLOADS[min(shuffled, key=lambda name: self._runs[name])]
 
     def _first_turns(self, kinds: Sequence[str]) -> dict[str, int]:
-        """Return for each kind of fault the ``turn`` that selects the target and variant of its first fault in the run.
+        """Return, for each kind of fault, the start value of its ``turn`` counter in the next run.
 
-        Kinds that are adjacent in the catalog start at different turns, so that similar kinds cover different targets.
+        The counter selects a fault's target role and variant. Kinds that are next to each other in the catalog get
+        different start values, so that similar kinds hit different targets.
         """
         return {kind: self.seed + [*KINDS].index(kind) + self._fired[kind] for kind in kinds}
 
@@ -514,10 +529,10 @@ class Dealer:
         return (IsolateLeader.name,)
 
     def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
-        """Return the same run with less load, for retrying a run that got no verdict.
+        """Return a copy of the run configuration ``deal`` with less load, for retrying a run that got no verdict.
 
-        Additional workloads that set their own request rate are dropped. The workloads ``in_doubt`` are kept, because
-        otherwise a node that never answers their requests would pass the retry.
+        Additional workloads that set their own request rate are dropped, unless they are in ``in_doubt``, the workloads
+        whose checks were inconclusive. Without those, a node that never answers their requests would pass the retry.
         """
         dropped = set(self._offered(Turn.BESIDE_SOME)).difference(in_doubt)
         return replace(
@@ -530,7 +545,7 @@ class Dealer:
     def report(self, deal: Deal, fired: Collection[str]) -> None:
         """Record which kinds of faults had an effect (``fired``) in a run that got a verdict.
 
-        The run's other kinds keep their priority for later runs.
+        Kinds that were planned for the run but had no effect keep their priority, so later runs try them again.
         """
         for kind in deal.kinds:
             (self._fired if kind in fired else self._missed)[kind] += 1
@@ -550,18 +565,21 @@ class Dealer:
         return [name for name in self._offer.workloads if WORKLOADS[name].turn is turn]
 
     def _workload(self) -> Workload:
-        """Choose the workload. The first run has registers, whose violations are the easiest to read."""
+        """Choose the main workload of the next run.
+
+        The first run always uses the register workload, because its violations are the easiest to understand.
+        """
         names = self._offered(Turn.OWN_RUN) or self._offer.workloads[:1]
         if REGISTER.name in names and not self._runs:
             return REGISTER
         return self._least_run(names)
 
     def _beside(self, workload: Workload, size: Size, *, has_room: bool) -> tuple[str, ...]:
-        """Choose the additional workloads that run alongside ``workload``.
+        """Choose the additional workloads that run alongside the main ``workload``.
 
-        ``has_room`` says that the run can take a CPU-heavy additional workload, and every second such run gets one.
-        From the third run on, every such run gets one until each heavy workload has been used. Otherwise the time
-        budget might end before they have run.
+        If ``has_room`` is true, the run can afford one CPU-heavy workload. Normally every second such run gets one. But
+        from the third run on, any heavy workload that has not run yet is added at the first opportunity, so that it
+        runs before the time budget ends.
         """
         names = self._offered(Turn.BESIDE_ALL)
         if workload.is_on_registers:
@@ -584,9 +602,9 @@ class Dealer:
         return workload in self._shared and self._once_in(LEFT_OUT_EVERY, f"without {workload}")
 
     def _size_and_kinds(self, workload: Workload, seed: int) -> tuple[Size, list[str]]:
-        """Choose a cluster size that supports the kind of fault with the highest priority.
+        """Choose the cluster size for the next run, such that the highest-priority kind of fault can be injected.
 
-        Return the size, and all kinds that it supports in the order of priority.
+        Return that size, and all kinds of faults that are possible at that size, highest priority first.
         """
         is_sharded = self._is_sharded(workload)
         sizes = [size for size in self._offer.sizes if size.is_sharded == is_sharded] or [*self._offer.sizes]
@@ -617,9 +635,10 @@ class Dealer:
         return self._once_in(3, "sharded")
 
     def _urgency(self, kind: str) -> tuple[int, int]:
-        """Return the sort key that gives a kind of fault its priority for the next run.
+        """Return the sort key that orders kinds of faults by their priority for the next run.
 
-        The kinds that were used least come first. Among those, the kinds that most often had no effect come first.
+        The least used kinds come first. Among equally used kinds that have never had an effect, those with more
+        ineffective attempts come first.
         """
         turns, misses = divmod(self._missed[kind], MISSES_PER_TURN)
         return self._fired[kind] + turns, 0 if self._fired[kind] else -misses

@@ -1,11 +1,13 @@
-"""Draws the plan of a chaos run from a seed. ``draw`` is the entry point, and most of the rest schedules faults.
+"""Generates the plan of a chaos run from a seed. ``draw`` is the entry point, and most of the rest schedules faults.
 
-Faults are drawn as in swarm testing. Each seed has its own pace, and divides the run into *epochs*. An epoch uses only
-some of the allowed kinds of fault, with weights of its own. So different seeds stress different combinations instead of
-one average mix, and the families take turns. A run of a budget has a few kinds instead, which ``dealing`` chooses.
+Faults are chosen as in swarm testing. The seed determines how frequent faults are, and divides the run into periods
+called *epochs*. Each epoch uses only a subset of the allowed kinds of faults, with its own weights. Different seeds
+thus stress different combinations instead of one average mix, and the fault families take turns. Runs of ``chaos
+--budget`` work differently: each uses a few kinds that the module ``dealing`` chooses.
 
-Invariant: the faults together never take more voters than the cluster can spare. The exception is a total outage, which
-is short, comes alone, and has healthy time before and after it.
+Invariant: the faults that are active together never make more voters unavailable than the cluster can afford to lose.
+The exception is a deliberate total outage. It is short, overlaps no other fault, and has a fault-free period before and
+after it.
 """
 
 from __future__ import annotations
@@ -43,9 +45,12 @@ if TYPE_CHECKING:
 
 
 WARM_UP_S = 0.5
-"""No fault begins earlier, so that the first operations find a healthy cluster."""
+"""The earliest start time of a fault, so that a run's first operations find a healthy cluster."""
 KEEP_SHARE = 0.65
-"""The probability that an epoch (a period of a chaos run) uses a given kind of fault from its chosen families."""
+"""The probability that a kind of fault is used in an epoch, given that its family was chosen for that epoch.
+
+An epoch is a period of a chaos run with its own mix of faults.
+"""
 EPOCH_S = (5.0, 9.0)
 """The range of the length of an epoch, which is a period of a run with its own mix of faults.
 
@@ -74,17 +79,19 @@ TOTAL_S_MAX = 4.0
 SHORTEST_S = 0.2
 MILD_S_MAX = 4.0
 MILD_PLACES = 20
-"""Limits for placing a mild fault (one that makes no voter unavailable) in a run of ``chaos --budget``.
+"""The number of random start times that are tried for a mild fault in a run of ``chaos --budget``.
 
-The fault lasts for at most MILD_S_MAX. MILD_PLACES random start times are drawn for it, and the best is used.
+A mild fault is one that makes no voter unavailable. It gets the start time at which other faults hinder it least, and
+lasts for at most MILD_S_MAX.
 """
 ROLE_DRAWS = 32
-"""How many faults of one kind are drawn in order to see every role that this kind can target."""
+"""How many sample faults of one kind are generated to discover all roles, such as "leader", that it can target."""
 AT_ONCE_MAX = 4
 """The most faults that are active at the same time. With more, a failure would be too hard to explain."""
 WAIT_S_MAX = 6.0
-"""How long a fault may be postponed if it does not fit beside the faults already placed. Without postponing, the kinds
-that always fit would crowd out the others.
+"""The maximum time by which the planner postpones a fault that conflicts with the faults already scheduled.
+
+If such faults were simply dropped, the kinds that never conflict would crowd out the others.
 """
 FAILOVER_S_MAX = 20.0
 """The longest wait for another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
@@ -92,17 +99,17 @@ DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
 """The kinds that depose a leader but leave it alive, which is how a split brain comes about."""
 STRANDED_S = 24.0
 STRANDED_CHAOS_S_MIN = 40.0
-"""Runs with watchers begin by isolating a follower for STRANDED_S, if their faults span STRANDED_CHAOS_S_MIN or more.
+"""The minimum length of a run's fault phase for the run to begin with a long isolation of one follower.
 
-This long fault is needed because a watcher may lag for 15 s before that counts as a violation, and no other fault lasts
-that long.
+That isolation lasts for STRANDED_S, and is planned only in runs that have watch clients. It is needed because a watch
+may lag for 15 s before that counts as a violation, and no other fault lasts that long.
 """
 OUTLASTING_S = 3.5
 OUTLASTING_EVERY_S = 20
-"""In the lock workload, dkv's leader is paused for OUTLASTING_S once every OUTLASTING_EVERY_S.
+"""The interval between long pauses of dkv's leader in the lock workload. Each pause lasts for OUTLASTING_S.
 
-Such a pause outlasts an election and a lock, which few randomly drawn pauses do. The interval leaves time for total
-outages in between.
+Such a pause is long enough for a new leader to be elected and a lock to expire, which few random pauses are. The
+interval leaves time for total outages in between.
 """
 
 
@@ -147,7 +154,9 @@ def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
 
 
 def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family]) -> dict[str, float]:
-    """Draw some kinds of each family, and their weights."""
+    """Choose a random subset of ``kinds`` from each of the fault ``families``, and return a weight for each chosen
+    kind.
+    """
     weights: dict[str, float] = {}
     for family in families:
         members = [kind for kind in kinds if KINDS[kind].family is family]
@@ -224,11 +233,12 @@ def dealt_schedule(
     lasting_s: float | None = None,
     first_turns: Mapping[str, int] | None = None,
 ) -> tuple[Fault, ...]:
-    """Schedule the faults for a run of ``chaos --budget``: cycle through ``kinds`` until the run is full.
+    """Schedule the faults for a run of ``chaos --budget``, by cycling through ``kinds`` until the run is full.
 
-    Each fault is placed as early as it fits. A kind that waits for a node to join is used only once, since a late one
-    would prolong the run. A *mild* kind, which makes no voter unavailable, is also used only once: it would always fit,
-    and slow the whole run down. Shard moves are an exception, because they should overlap every other fault.
+    Each fault starts as early as it fits. Two types of fault are scheduled only once. One is a fault that waits for a
+    node to join, because a late one would prolong the run. The other is a *mild* fault, which makes no voter
+    unavailable: it would always fit, and would slow down the whole run. Shard moves are mild too, but are repeated,
+    because they should overlap every other fault.
     """
     faults = list(fixed)
     waiting = deque(kinds)
@@ -262,10 +272,10 @@ def dealt_schedule(
 
 
 def _hindrance(mild: Fault, others: Sequence[Fault], cluster: ClusterShape) -> int:
-    """Return a score for how much the overlapping faults in ``others`` would keep ``mild`` from showing an effect.
+    """Score a possible start time for the fault ``mild``, which makes no voter unavailable. Lower is better.
 
-    ``mild`` is a fault that makes no voter unavailable. Faults that end processes weigh most, because a dead node sends
-    nothing, and loses its counters of effects.
+    The score estimates how much the overlapping faults in ``others`` would hide this fault's effect. Faults that kill
+    processes count most, because a dead node sends no messages and loses the counters that prove an effect.
     """
     at_once = (other for other in others if other.start_s < mild.end_s and mild.start_s < other.end_s + RECOVER_S)
     return sum(
@@ -282,10 +292,11 @@ def steady_schedule(
     every_s: float,
     lasting_s: float | None = None,
 ) -> tuple[Fault, ...]:
-    """Return one fault every ``every_s``. Each lasts for ``lasting_s``, or else for at most half of the interval.
+    """Schedule one fault every ``every_s`` seconds.
 
-    If half of the interval is longer than any duration that a partition draws, partitions last for that whole half. At
-    run time, a fault is skipped if the nodes have not recovered from the previous one in time.
+    Each fault lasts for ``lasting_s`` if that is given, and otherwise for at most half of the interval. If the interval
+    is so long that half of it exceeds every usual duration of a partition, partitions are extended to that half. At run
+    time, a fault is skipped if the nodes have not recovered from the previous one in time.
     """
     faults: list[Fault] = []
     while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
@@ -299,9 +310,10 @@ def steady_schedule(
 
 
 def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
-    """Mark every second long fault that deposes a leader, starting with the first, to last until another node leads.
+    """Return ``faults`` with some of them extended to last until another node has become leader.
 
-    Short faults are not extended, because they test what happens around an election timeout.
+    The candidates are the long faults that depose a leader. The first, third, fifth and so on are extended. Short
+    faults are left alone, because they test what happens around an election timeout.
     """
     able = [f for f in faults if f.kind in DEPOSING and "leader" in f.targets and f.duration_s >= CUT_S[1][0]]
     bounds_s = {fault.number: milli(min(FAILOVER_S_MAX, end_s - fault.start_s)) for fault in able[::2]}
@@ -318,7 +330,10 @@ def _drawn(rng: random.Random, weights: dict[str, float]) -> str:
 
 
 def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
-    """Draw the kinds with which an epoch begins: one of each family, so that no family is left out by chance."""
+    """Choose the first kinds of faults to inject in an epoch (a period of a run with its own mix of faults).
+
+    One kind is chosen from each family in ``weights``, so that no family is left out by chance.
+    """
     families = sorted({KINDS[kind].family for kind in weights})
     parts = [{kind: weight for kind, weight in weights.items() if KINDS[kind].family is family} for family in families]
     kinds = [_drawn(rng, part) for part in parts]
@@ -329,7 +344,11 @@ def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
 def _fitting(
     kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
 ) -> Fault | None:
-    """Place the fault at the first moment from ``now`` on at which it fits, or return None after WAIT_S_MAX."""
+    """Return the fault ``draft`` with the earliest start time from ``now`` on at which it is compatible with
+    ``faults``.
+
+    Return None if there is no such time within WAIT_S_MAX.
+    """
     limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
     ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
     ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
@@ -380,8 +399,9 @@ def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
 
 QUIET_SHARE = 0.15
 QUIET_S = (1.5, 8.0)
-"""A run ends with a quiet period, in which the clients work without faults. It takes QUIET_SHARE of the run, within the
-bounds QUIET_S.
+"""The minimum and maximum length of the fault-free period at the end of a run, in which the clients keep working.
+
+Within these limits, the period takes the fraction QUIET_SHARE of the run.
 """
 TWO_PHASE_QUIET_SHARE = 0.35
 """The fraction of a run that is free of faults at its end, if the workload has transactions across Raft groups.
@@ -392,8 +412,9 @@ TIMEOUT_S = (0.7, 2.5)
 """The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
 
 ENTRIES_S = 12.0
-"""The log entries per second that a run produces on a very busy machine, outages included. Other machines produce ten
-times as many.
+"""A low estimate of the log entries per second that a run produces, used to choose the checkpoint interval.
+
+It is the rate on a very busy machine, including outages. Other machines produce ten times as many entries.
 """
 USUAL_RATE = 300.0
 """The planned operations per second at which ``ENTRIES_S`` holds."""
@@ -508,9 +529,10 @@ def _outlasting(chaos_s: float) -> list[Fault]:
 
 
 def _stranding(names: Sequence[str], kinds: Sequence[str], chaos_s: float, *, is_dealt: bool) -> list[Fault]:
-    """Return a list with the long isolation of a follower that tests watchers, or an empty list if the run gets none.
+    """Return a list with one long isolation of a follower, which tests watches. The list is empty if the run gets none.
 
-    A run of ``chaos --budget`` (``is_dealt``) may spend all its time on that fault, because other runs follow it.
+    An ordinary run gets it only if there is also time for other faults. A run of ``chaos --budget`` (``is_dealt``) may
+    spend all its time on it, because other runs follow.
     """
     least_s = WARM_UP_S + STRANDED_S if is_dealt else STRANDED_CHAOS_S_MIN
     if WATCH.name not in names or IsolateFollower.name not in kinds or chaos_s < least_s:

@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 KEY_CLIENTS_MAX = 10
 CLIENTS = (10, 200)
 CLIENT_RATE = 30.0
-"""CLIENTS bounds the default number of clients, which is chosen so that each does CLIENT_RATE operations per second.
+"""The operations per second that one client is expected to do. An operation takes 10 to 50 ms on a busy machine.
 
-An operation takes 10 to 50 ms on a busy machine.
+The default number of clients is the run's rate divided by this value, kept within the range CLIENTS.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """The mix of operations that a seed drew from the ranges of a ``Workload``."""
+    """The mix of operations for one run, chosen at random from the ranges that a ``Workload`` allows."""
 
     shares: dict[str, float]
     keys: int

@@ -36,7 +36,7 @@ See ``Plan.tries_once``.
 BESIDE = "workloads_beside"
 """The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
 IDLE_FAULTS = "idle_faults"
-"""The key in ``Plan.mix`` that marks a run that ends with an idle phase.
+"""The key in ``Plan.mix`` that is present if the run ends with an idle phase.
 
 Its value lists the kinds of faults that are injected into the leader during that phase.
 """
@@ -113,7 +113,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def workloads(self) -> tuple[str, ...]:
-        """The workload of the planned operations, and those that share the run with it."""
+        """The names of all workloads in the run: the main workload first, then any that run alongside it."""
         return (self.workload, *self.mix.get(BESIDE, ()))
 
     @property
@@ -228,8 +228,10 @@ def with_faults(pair: Pair, numbers: Collection[int]) -> Pair:
 
 
 def with_steps(pair: Pair, numbers: Collection[int]) -> Pair:
-    """Return the plan with only the episode steps that have these numbers. All of them are run, without a
-    time limit.
+    """Return a copy of the plan that keeps only the steps with these ``numbers``.
+
+    It is for a plan of episodes (steps that interrupt Raft activities). The copy runs all its steps, without a time
+    limit.
     """
     plan, operations = pair
     episodes = plan.episodes

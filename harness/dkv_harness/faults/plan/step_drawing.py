@@ -40,14 +40,16 @@ from dkv_harness.interfaces import MessageKind as Message
 T = TypeVar("T")
 
 ISOLATION = (IsolateLeader.name, IsolateFollower.name)
-"""The faults that isolate a leader and a follower.
+"""The two faults that isolate a node: one for the leader, and one for a follower.
 
-A step can interrupt a Raft activity only if both are allowed, because an interruption ends by cutting all links.
+A step of an episode may interrupt a Raft activity, such as an election, only if both are allowed. The reason is that
+every interruption ends by cutting all links.
 """
 PORTABLE = (*ISOLATION, Kill.name, Pause.name)
-"""The kinds of faults that episodes may use on stores other than dkv.
+"""The kinds of faults that episodes (steps that interrupt Raft activities) may use on systems other than dkv.
 
-Partial failures of a node are left out, because a store that elects by majority need not tolerate them.
+Faults under which a node keeps working partially are excluded. A system that promises only to survive the loss of a
+minority need not tolerate those.
 """
 
 NODE_FAULT_KINDS: Mapping[NodeFault, tuple[str, ...]] = {
@@ -71,9 +73,10 @@ OBSTACLE_KINDS: Mapping[Obstacle, tuple[str, ...]] = {
     Obstacle.SLOW_DISK: (SlowFsync.name,),
     Obstacle.CRASH: (KillAtPoint.name,),
 }
-"""The catalog's kinds of faults that must be allowed for each ``NodeFault`` or ``Obstacle`` to be used.
+"""Maps each fault that a step can use (a ``NodeFault`` or ``Obstacle``) to the catalog's kinds that it requires.
 
-The fault is recorded under the name of the first of these kinds.
+A step may use the fault only if the run allows all of these kinds. The run's records name the fault after the first
+kind.
 """
 
 FREQUENT_FAULTS = {NodeFault.ISOLATED: 16, NodeFault.KILLED: 2, NodeFault.LATE: 6, NodeFault.FULL_DISK: 2}
@@ -121,7 +124,10 @@ _ANY = (Subject.FOLLOWER, Subject.LEADER)
 _FOLLOWER = (Subject.FOLLOWER,)
 _NOT_LEADER = (Subject.FOLLOWER, Subject.FAULTY)
 _MEMBERS = (Add.name, Remove.name)
-"""The kinds of faults that any membership change needs. Both are needed, because healing reverses the change."""
+"""The kinds of faults that a run must allow before a step may change the membership.
+
+Both adding and removing are required, because healing undoes each change with the opposite one.
+"""
 _PARTS = {
     Activity.REQUESTS: _Parts((), _ANY, (*_APPEND, *_READ), ("append", "send", "answer", "apply")),
     Activity.ELECTION: _Parts((), _FOLLOWER, (Message.PRE_VOTE_REPLY, *_VOTE, *_APPEND), ("vote", "append")),
@@ -149,10 +155,11 @@ _INTERRUPTED = (
 Membership changes are rare, because the change or its healing starts a node, which takes as long as three other steps.
 """
 _MISSED = (*[Activity.REPLACEMENT] * 2, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
-"""The membership changes that a step runs to completion while a faulty node misses them, repeated by weight.
+"""The membership changes that a step can complete while a faulty node is absent, so that the node misses them.
 
-The second step of every second episode has such a change. Only after a replacement does the faulty node later form a
-majority with nodes that it does not know.
+Each is repeated according to its weight. Every second episode has such a change as its second step. A replacement has
+double weight, because only after a replacement does the faulty node later form a majority with nodes that it does not
+know.
 """
 
 KINDS_USED = frozenset(
@@ -166,9 +173,9 @@ KINDS_USED = frozenset(
 
 
 def usable(kinds: Collection[str], *, is_dkv: bool) -> tuple[str, ...]:
-    """Return the kinds of faults in ``kinds`` that episodes can use.
+    """Return those of ``kinds`` that can be used in a run of episodes (steps that interrupt Raft activities).
 
-    The result is empty if none of them can keep a node out of a majority.
+    Each step must be able to keep some nodes out of a majority. If none of the kinds can do that, the result is empty.
     """
     found = tuple(kind for kind in kinds if kind in (KINDS_USED if is_dkv else PORTABLE))
     return found if _node_faults(found) else ()
@@ -191,10 +198,10 @@ def _allowed(needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list
 
 
 def _node_faults(kinds: Collection[str]) -> list[NodeFault]:
-    """Return the ``NodeFault`` values that are possible with these kinds of faults.
+    """Return the ways of disabling a node (``NodeFault``) that are possible if only these ``kinds`` are allowed.
 
-    One of the two kinds of isolation is enough, since a step can then aim the isolation at the leader or at a follower,
-    whichever is allowed.
+    Isolating a node needs only one of the kinds that isolate a leader or a follower. If just one is allowed, the step
+    chooses a node with that role.
     """
     has_isolation = not set(ISOLATION).isdisjoint(kinds)
     return _allowed(NODE_FAULT_KINDS, [*kinds, *ISOLATION] if has_isolation else kinds)
@@ -272,7 +279,11 @@ class _Drawer:
         return step
 
     def _with_allowed_isolation(self, step: Step) -> Step:
-        """If only a leader or only a follower may be isolated, aim the step's isolation at such a node."""
+        """Return ``step`` adjusted to the kinds of isolation that the run allows.
+
+        If the run may isolate only the leader, or only a follower, the step is changed to isolate a node with that
+        role.
+        """
         if len(self._isolations) != 1 or IsolateLeader.name not in NODE_FAULT_KINDS[step.faults[0]]:
             return step
         return msgspec.structs.replace(step, keeps_leader=self._isolations == [IsolateFollower.name])

@@ -1,7 +1,8 @@
-"""The plan of a run with episodes: a list of ``Step``s, which ``dkv_harness.chaos.episodes`` carries out.
+"""Defines the plan of a run of *episodes*: a list of ``Step``s, which ``dkv_harness.chaos.episodes`` carries out.
 
-A step names roles and not nodes, and has no time. It holds every random choice, so a replay that finds the cluster in
-the same state does the same.
+Each step runs a Raft activity, such as an election, and may interrupt it with a fault. A step refers to nodes by role,
+not by name, and has no start time. It stores all its random choices, so a replay does the same thing if it finds the
+cluster in the same state.
 """
 
 from __future__ import annotations
@@ -39,11 +40,14 @@ class Subject(StrEnum):
     LEADER = "leader"
     FOLLOWER = "follower"
     FAULTY = "faulty"
-    """A node that still has a fault from an earlier step. Without one, a follower is taken."""
+    """A node that still has a fault from an earlier step. If there is no such node, a follower is used."""
 
 
 class Obstacle(StrEnum):
-    """The fault that interrupts an activity. All links then fail, so that the activity stays where it is."""
+    """The fault that interrupts a Raft activity, such as an election.
+
+    After this fault, all links are cut, so that the activity cannot progress any further.
+    """
 
     CUT = "cut links"
     """The activity is interrupted only by cutting all links, with no other fault before that."""
@@ -78,11 +82,17 @@ class NodeFault(StrEnum):
 
 
 class Restart(StrEnum):
-    """Which nodes of the majority are killed and started again before it must serve."""
+    """Which nodes a step kills and restarts before it checks that a minimal majority serves requests.
+
+    The restarted nodes are members of that majority.
+    """
 
     NONE = "none"
     ONE = "one"
-    """Restart one node that was also in the previous majority, so that the new majority depends on that node's disk."""
+    """Restart one node that is in both the previous step's majority and this step's majority.
+
+    The new majority then depends on the data that this node has saved to disk.
+    """
     ALL = "all"
 
 
@@ -105,9 +115,10 @@ class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_narrow: bool = False
     """Whether the interrupting fault (``obstacle``) affects only the links of the node that the activity is about."""
     stage: int = 1
-    """How far the activity gets before it is stopped.
+    """How far the Raft activity may progress before it is interrupted. A larger number means later.
 
-    It counts the changes in the nodes' states, or the status polls after the interrupting fault has taken effect.
+    Normally it is the number of changes in the nodes' states to wait for. If the interrupting fault can be seen to take
+    effect, the number sets how long to wait after that, in units based on the status poll interval.
     """
     requests: int = 3
     """How many writes and reads are sent during the activity."""
@@ -117,16 +128,21 @@ class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     A further fault could cause an election, which would free a stuck node and so hide the bug.
     """
     trims_log: bool = False
-    """Whether the log is trimmed after a completed membership change, so that faulty nodes learn of it by snapshot."""
+    """Whether the nodes trim their logs after the step's membership change has completed.
+
+    Faulty nodes that missed the change must then learn of it from a snapshot.
+    """
     keeps_leader: bool | None = None
     """Whether the current leader is part of the majority that must serve. None means that either is allowed.
 
     If the leader is not part of it, the leader gets the first fault in ``faults``.
     """
     choice: float = 0.0
-    """A number from 0 to 1 that selects among the possible majorities."""
+    """A random number from 0 to 1 that decides which of the possible majorities of nodes must serve in this step."""
     faults: tuple[NodeFault, ...] = (NodeFault.ISOLATED,)
-    """The faults for the nodes outside the majority, in turn."""
+    """The faults to inject into the nodes outside the step's majority. They are assigned in order, and repeated if
+    there are more nodes than faults.
+    """
     restart: Restart = Restart.NONE
 
 

@@ -14,18 +14,20 @@ KEY_OPERATIONS_MAX = 1000
 LIST_OPERATIONS_MAX = 160
 """The most operations on a key that holds a list. It is lower because each operation transfers the whole list."""
 STORE_OPERATIONS_MAX = 200
-"""The maximum number of operations on a planned key that stands for a group of several keys in the store.
+"""The maximum number of operations on one key of the plan, if that key represents several real keys in the store.
 
-It is lower than ``KEY_OPERATIONS_MAX`` because these keys are checked together, and again after each change.
+It is lower than ``KEY_OPERATIONS_MAX`` because the checker has to check these real keys together, and again after each
+change.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Ranges:
-    """The ranges from which a seed draws a workload's mix.
+    """The ranges from which a run's mix of operations is chosen at random, for one workload.
 
-    ``weights`` has the range of each operation's share. ``keys`` is the range of how many keys a group of clients uses
-    at a time, and ``operations`` that of how many operations a key gets before it is replaced.
+    ``weights`` has a range for each operation's share of the mix. ``keys`` is the range for the number of keys that a
+    group of clients uses at a time. ``operations`` is the range for the number of operations on a key before a fresh
+    key replaces it.
     """
 
     weights: Mapping[str, tuple[float, float]]
@@ -71,11 +73,16 @@ class Workload:
     ranges: Ranges = _REGISTERS
     calls: Calls = Calls.PLAIN
     needs: str | None = None
-    """The operation that another system's adapter must have. With None, the workload is for dkv alone."""
+    """The operation that a system other than dkv must support to run this workload. None means that only dkv can run
+    it.
+    """
     model: str = "register"
     """The checker's model that judges the history."""
     check: str = ""
-    """The name of the additional check for the workload's operations that are not recorded in the history."""
+    """The name of an extra check that this workload runs, or "".
+
+    That check covers those of the workload's operations that are not recorded in the history.
+    """
     turn: Turn = Turn.OWN_RUN
 
     @property

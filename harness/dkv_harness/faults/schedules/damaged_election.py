@@ -34,10 +34,10 @@ Each needs a second of CPU time, which takes much longer on a busy machine.
 """
 ELECTION_S = 2.5
 LAST_S = 0.5
-"""ELECTION_S is the time that the restarted damaged and lagging nodes get to elect a leader: two election timeouts.
+"""How much longer ``probe`` waits for an election if all restarted nodes are up when the fault's time is over.
 
-The fault's planned duration includes that time. If all these nodes have started by its end, ``probe`` waits only LAST_S
-longer.
+It is short because the fault's planned duration already includes ELECTION_S, which is two election timeouts. In that
+time the restarted damaged and lagging nodes can elect a leader.
 """
 SERVING_S = 0.7
 """How long clients may use a leader that the damaged and lagging nodes have elected.

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 
 WRITES = 24
 WRITE_BYTES = 400_000
-"""The isolated first leader is sent WRITES writes of WRITE_BYTES each, which form the uncommitted tail of its log.
+"""The size of each of the WRITES writes that are sent to the first leader while it is isolated.
 
-Together they are twice what one AppendEntries holds (4 MiB). They are also more entries than the second leader appends
-before the testbed detects it.
+They form the uncommitted tail of its log. Together they are twice as large as one AppendEntries message can hold (4
+MiB). They are also more entries than the second leader can append before the testbed detects it.
 """
 DELAY_S = (0.1, 0.18)
 """The range of the link delay between the other nodes while they elect the second leader (step 2).

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 WRITES = 60
 WRITE_BYTES = 100
 AT_ONCE = 3
-"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+"""The number of concurrent clients that write to the first leader. Each sends WRITES writes of WRITE_BYTES.
 
-These are more entries than the second leader appends before it transfers the leadership back. The delayed replies to
-them therefore cover the log indexes of the first leader's new entries.
+That makes more log entries than the second leader appends before it transfers the leadership back. The delayed replies
+therefore refer to log indexes that the first leader reuses for new entries in its next term.
 """
 HELD = Shape(messages={MessageKind.APPEND_REPLY: Shape(delay_s=30.0)})
 """The link fault that delays append replies for longer than the whole fault lasts.

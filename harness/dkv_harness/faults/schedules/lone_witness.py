@@ -1,11 +1,11 @@
-"""The fault ``lone-witness`` brings a deposed leader back just when its successor needs it for a majority, and then
-kills the successor.
+"""The fault ``lone-witness`` tests that a leader does not count a node with a diverged log as a replica.
 
-This happens when racks go off and on one after the other, in an outage or during maintenance.
+It brings a deposed leader back just when its successor needs it for a majority, and then kills the successor. In
+practice this happens when racks go off and on one after the other, in an outage or during maintenance.
 
-The deposed leader has many entries that no other node has, and the successor's log has different ones at those indexes.
-Until that log is repaired, it must not be counted as a replica of the successor's new entries. A successor that does
-count it answers clients for writes that lack a majority, and that may be lost when it is killed.
+The deposed leader has many entries that no other node has, and the successor has different entries at those indexes.
+Until the deposed leader's log is repaired, it holds none of the successor's new entries. A successor that counts it
+anyway acknowledges writes that lack a majority, and these may be lost when the successor is killed.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ if TYPE_CHECKING:
 WRITES = 60
 WRITE_BYTES = 600
 AT_ONCE = 3
-"""The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+"""The number of concurrent clients that write to the first leader. Each sends WRITES writes of WRITE_BYTES.
 
-That is as many as it accepts before it notices that it is cut off (1.2 s). It is also more than its successor gets from
-clients before the successor is killed.
+That is as many writes as the leader accepts in the 1.2 s before it notices that it is cut off. It is also more than its
+successor receives from clients before being killed.
 """
 SHARED_S = 0.3
-"""How long the writes to the first leader still reach the followers, while the followers' replies are dropped.
+"""How long the first leader's entries still reach the followers, while the followers' replies are dropped.
 
-This leaves several appends' worth of entries that the first leader does not know to be committed. The successor
-therefore sends it these entries again, before the two reach the index where their logs differ.
+The followers thus get several AppendEntries' worth of entries that the first leader does not know to be committed. When
+the next leader later repairs the first leader's log, it resends these entries before it reaches the index at which the
+two logs differ.
 """
 TOGETHER_S = 0.7
 """How long the successor serves while it needs the deposed leader for a majority. It is less than the 1.2 s after which

@@ -1,11 +1,11 @@
-"""The fault ``overtaken`` brings back a deposed leader whose log takes several appends to repair.
+"""The fault ``overtaken`` brings back a deposed leader whose log takes several AppendEntries messages to repair.
 
-The leader is sent many writes while it receives no replies, so all nodes get entries that it does not know to be
-committed. Then it is cut off, and accepts more that no other node has.
+First the leader is sent many writes while its followers' replies are held back. All nodes thus get entries that the
+leader does not know to be committed. Then the leader is cut off, and accepts more entries that no other node has.
 
-When it returns, the new leader's first appends verify only a part of its log. It must not take its own tail for
-committed (Raft figure 2, AppendEntries step 5), and the search for the point where the logs match must not go back and
-forth for ever.
+When the old leader returns, the new leader's first messages verify only a part of its log. This tests two things. The
+old leader must not treat its unverified entries as committed (Raft figure 2, AppendEntries step 5). And the search for
+the index at which the two logs match must terminate.
 """
 
 from __future__ import annotations
@@ -37,8 +37,10 @@ SENT_S = 0.5
 After that the leader is cut off, so the remaining writes are only in its own log.
 """
 MORE_WRITES = 72
-"""The number of writes sent to the new leader. It exceeds by several appends what the old leader accepted while it was
-cut off.
+"""The number of writes that are sent to the new leader.
+
+It exceeds the number that the old leader accepted while it was cut off, by enough entries to fill several AppendEntries
+messages.
 """
 INBOUND_DELAY_S = 30.0
 """The delay that holds back all messages to the old leader. It is longer than the fault, and is lifted with it."""

@@ -1,10 +1,10 @@
-"""The fault ``purge`` cuts the leader off in a minority, and asks it to remove the nodes that do not answer.
+"""The fault ``purge`` isolates the leader with a minority of nodes, and asks it to remove the unreachable nodes.
 
-The removals come one after the other with a short timeout, as from an operator on the wrong side of a partition. The
-leader takes about a second to notice that it has no majority.
+The requests come one after the other, with a short timeout. This imitates an operator on the wrong side of a partition.
+The leader takes about a second to notice that it has no majority.
 
-A removal that it cannot commit must block the next one (Raft thesis §4.1). After two of them its side would be a
-majority of the remaining voters, while the other side elects a leader of its own.
+A correct leader accepts no second removal while the first is uncommitted (Raft thesis §4.1). Otherwise, after two
+removals its side would be a majority of the remaining voters, while the other side elects its own leader.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The fault ``second-life`` answers a follower's ReadIndex request only after it has restarted and sent a new one.
+"""The fault ``second-life`` tests that a restarted follower ignores a ReadIndex reply meant for its old process.
 
-The leader confirms its leadership before it answers such a request, and the network delays that round (Raft §2).
-Meanwhile the follower is restarted, is kept a little behind the others, and is sent a read. The reply meant for its
-previous process names an index from before the newest writes, so using it gives a stale read.
+A follower sends a ReadIndex request, and the leader confirms its leadership before it answers. The network delays that
+confirmation (Raft §2). Meanwhile the follower is restarted, is kept a little behind the other nodes, and gets a read,
+for which it sends a new request. The reply to the old request then arrives. It names an index from before the newest
+writes, so a follower that uses it returns stale data.
 """
 
 from __future__ import annotations
@@ -45,10 +46,11 @@ FOLLOWS_S = 10.0
 
 
 class SecondLife(Kind):
-    """A fault that restarts a random follower twice, so that a ReadIndex reply reaches the wrong incarnation.
+    """A fault that delivers a ReadIndex reply to a follower that has restarted since it sent the request.
 
-    The process after the second restart gets the reply that was meant for the process after the first. The fault
-    reserves all nodes, because the leader needs a majority throughout.
+    It restarts a random follower twice. The process from the first restart sends the request, and the process from the
+    second restart gets the reply. No other fault may use any node meanwhile, because the leader needs a majority
+    throughout.
     """
 
     name = "second-life"

@@ -1,9 +1,9 @@
-"""The fault ``split-change`` requests a membership change on both sides of a partition: at the old leader, which is
-isolated, and at the one that was just elected.
+"""The fault ``split-change`` requests a different membership change on each side of a partition.
 
-Two configurations that are derived from the same one need not have overlapping majorities. So a leader may change the
-membership only after it has committed an entry of its own term (Raft thesis §4.1, and the correction of 2015). A leader
-that keeps this rule does no harm here: two of four voters cannot commit that entry.
+One request goes to the isolated old leader, and the other to the newly elected leader. Two different changes to the
+same configuration can produce majorities that do not overlap. So a leader may change the membership only after it has
+committed an entry of its own term (Raft thesis §4.1, and the correction of 2015). A leader that follows this rule is
+safe here, because it reaches only two of four voters and cannot commit that entry.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ WRITES_S = 0.8
 membership change and some writes, if the new leader can commit at all.
 """
 AGAIN_S = 3.0
-"""Time for the old leader to be elected again, with the help of the voter that was cut off from the new one."""
+"""The time allowed for the old leader to be elected again.
+
+It gets the vote of the node that was cut off from the new leader.
+"""
 
 
 class SplitChange(MembersKind):

@@ -1,12 +1,13 @@
-"""The fault ``split-vote`` kills the leader and has two candidates stand in one term, each with half of the votes.
+"""The fault ``split-vote`` kills the leader, and causes a tie between two candidates in the same term.
 
-A network may lose, delay and repeat any message (Raft §2). Here it does all three:
+A network may lose, delay and duplicate any message (Raft §2). This fault does all three:
 
-- It holds back the replies to pre-votes until both candidates have asked for them, so that both stand at once.
-- It drops everything but pre-votes between the two halves, so that neither candidate gets a majority.
+- It delays the replies to pre-votes until both nodes have asked for them, so that both become candidates at once.
+- It drops all messages except pre-votes between the two halves of the followers, so that neither candidate gets a
+  majority.
 - It delivers every vote twice.
 
-If candidates count votes instead of voters, both see a majority and become leaders.
+If candidates count vote messages instead of distinct voters, both see a majority and become leaders.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ HELD_S = 30.0
 The delayed messages are delivered as soon as the link's fault is changed or removed.
 """
 OBSERVE_S = 1.5
-"""Time for the votes, and to observe a wrongly elected leader, which steps down after 1.2 s without a majority."""
+"""How long the split election is observed.
+
+It covers the voting, and the 1.2 s after which a wrongly elected leader would step down for lack of a majority.
+"""
 LOST = Shape(loss=1.0)
 TWICE = Shape(duplicate=1.0)
 HELD = Shape(delay_s=HELD_S)

@@ -33,15 +33,18 @@ if TYPE_CHECKING:
 WRITES = 100
 WRITE_BYTES = 100
 AT_ONCE = 3
-"""The leader is sent up to AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each.
+"""The maximum number of concurrent clients that write to the leader. Each sends WRITES writes of WRITE_BYTES.
 
-That is more than it can accept in the available time. Each write becomes a separate log entry.
+That is more than the leader can accept in the available time. Each write becomes a separate log entry.
 """
 ANSWERS_S = (0.5, 0.7)
-"""Range of the delay of the followers' replies: about half the time after which a leader without replies steps down."""
+"""The range of the delay that is added to the followers' replies.
+
+It is about half of the time after which a leader that gets no replies steps down.
+"""
 UNDER_WAY = 50
 FLOW_S = 2.0
-"""The leader is sent writes until it has UNDER_WAY uncommitted entries, but for at most FLOW_S on a busy machine."""
+"""The time limit for filling the leader's log with UNDER_WAY uncommitted entries. It matters only on a busy machine."""
 MORE_S = 0.35
 """How long writes continue after the leader has reached UNDER_WAY uncommitted entries.
 
@@ -128,7 +131,9 @@ class ThinMajority(Kind):
 
 
 async def _press(world: World, node: str, at_once: int, seconds: float, is_enough: Callable[[], bool]) -> None:
-    """Send ``node`` ``at_once`` streams of writes, until ``is_enough`` holds or ``seconds`` have passed."""
+    """Send writes to ``node`` from ``at_once`` concurrent tasks, until ``is_enough()`` is true or ``seconds`` have
+    passed.
+    """
     async with asyncio.TaskGroup() as group:
         pressing = [group.create_task(world.press(node, WRITES, WRITE_BYTES)) for _ in range(at_once)]
         await poll_until(world, seconds, is_enough)

@@ -42,15 +42,16 @@ class Connection:
         self._readable: Any = None
         self._timer: Any = None
         self._waiting: Any = None
-        """The greenlet that waits for a reply, until ``_deadline_s``."""
+        """The greenlet that is currently waiting for a reply, or None. Its wait times out at ``_deadline_s``."""
         self._deadline_s = 0.0
         self._hub = get_hub()
 
     def exchange(self, method: str, path: str, body: bytes, *, may_repeat: bool = False) -> Response:
         """Send a request and wait for the reply. A connection error is returned as a response with status 0.
 
-        A server may close a kept connection just as a request is sent, as nginx does at a reload. With ``may_repeat``,
-        which is for reads, that request is sent once more on a new connection (RFC 9112 §9.3.1).
+        A server may close a keep-alive connection just as a request is sent on it, as nginx does when it reloads. If
+        ``may_repeat`` is true, such a request is retried once on a new connection (RFC 9112 §9.3.1). Pass it only for
+        reads.
         """
         request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
         try:
@@ -103,10 +104,11 @@ class Connection:
         return self._socket
 
     def _wait_readable(self) -> None:
-        """Wait until the reply starts to arrive.
+        """Wait until the socket is readable, that is, until the reply starts to arrive.
 
-        gevent's own ``recv`` would first make a system call in vain. The watcher and the timer stay on from one request
-        to the next, since starting and stopping them would be a tenth of a request's CPU cost.
+        This is cheaper than gevent's own ``recv``, which would first try a read that almost always fails. The gevent
+        I/O watcher and the timeout timer are left running between requests. Starting and stopping them would cost a
+        tenth of a request's CPU time.
         """
         self._deadline_s = perf_counter() + self._timeout_s
         if self._timer is None:

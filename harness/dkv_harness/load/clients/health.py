@@ -15,31 +15,35 @@ from dkv_harness.load.clients.targets import Access
 
 CHECK_S = 1.0
 RECHECK_S = 0.1
-"""A healthy node is checked every CHECK_S, and an avoided one every RECHECK_S. So the measured end of an outage may be
-late by RECHECK_S.
+"""The interval between health checks of an unhealthy node. A healthy node is checked every CHECK_S.
+
+Users return to a node only after it passes a check, so an outage may be measured as up to this much too long.
 """
 ANSWER_S = 1.0
-"""The timeout of a health check. A slower node counts as unresponsive.
+"""The timeout of a health check. A node that takes longer counts as unresponsive.
 
-The other nodes would soon hold an election without such a node.
+If a leader were this slow, the other nodes would soon elect a new one.
 """
 NOT_READY_S = 60.0
 SILENT_S = 600.0
-"""How long users avoid a node that is not ready, or that does not answer (SILENT_S), unless it passes a check.
+"""How long Locust's users avoid a node that does not answer. NOT_READY_S applies to one that answers "not ready".
 
-If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer time, so that
-during an election users try the nodes that answer, and do not wait for a node that hangs.
+A passed health check ends the avoidance early. If all nodes are being avoided, the client (``Nodes``) picks the node
+whose time ends first. SILENT_S is longer than NOT_READY_S, so that during an election users try the nodes that answer,
+instead of waiting for one that hangs.
 """
 NOT_READY_CODES = ("NO_LEADER", "NOT_READY", "SHUTTING_DOWN")
 
 
 class Health:
-    """Keeps users away from unhealthy nodes.
+    """Keeps Locust's simulated users away from unhealthy nodes.
 
-    A node is avoided from when a request or a check fails until a check of ``/readyz`` passes. Users' requests are
-    never used to probe a node, since each would wait for its whole timeout. Checks do not count in the test's results.
+    When a request or a health check to a node fails, the node is avoided until a check of ``/readyz`` passes. Only
+    health checks probe such a node, because a user's request would wait for its whole timeout. The checks do not count
+    in the test's results.
 
-    ``nodes`` returns the current ``Nodes`` (the client's node chooser), which is replaced when the members change.
+    ``nodes`` is a function that returns the current ``Nodes``, the object that picks the node for each request. That
+    object is replaced when the members change.
     """
 
     def __init__(self, nodes: Callable[[], Nodes]) -> None:

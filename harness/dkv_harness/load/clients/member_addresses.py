@@ -1,4 +1,4 @@
-"""Reads the members' addresses from a node's reply, and recognises an address that is written in another way."""
+"""Reads the members' addresses from a node's reply, and tests whether two spellings denote the same address."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from dkv.client.kernel.nodes import parse_address
 
 
 def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:
-    """Map member ids to addresses, given a reply to ``GET /nodes``; empty if the reply is not of the expected form.
+    """Return a map from member ids to addresses, given a node's ``reply`` to ``GET /nodes``.
 
-    If the ``known`` addresses are given, new members that do not vote yet are left out.
+    The map is empty if the reply is malformed. ``known`` are the addresses that are already in use. If it is given, a
+    member that is not in it is included only once it is a voter.
     """
     try:
         members = [member for member in reply["members"] if member["rest"] and _should_get_requests(member, known)]
@@ -26,14 +27,19 @@ def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -
 
 
 def _should_get_requests(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
-    """Return whether a member should get requests. One that is not yet ``known`` is catching up until it votes."""
+    """Return whether the load test should send requests to this member.
+
+    A new member, whose address is not in ``known``, gets none until it is a voter, because it is still catching up. If
+    ``known`` is None, all members get requests.
+    """
     return known is None or member["rest"] in known or member.get("voter") is not False
 
 
 def is_name_of(named: str, member: str) -> bool:
     """Whether ``named`` and ``member`` are the same address, once their host names are resolved.
 
-    Asking both addresses cannot decide that, because a proxy in front of the member gives the same replies.
+    Comparing the replies from the two addresses would not work, because a proxy in front of the member gives the same
+    replies as the member.
     """
     if named == member:
         return True

@@ -1,7 +1,7 @@
-"""Detects requests of a locustfile's own HTTP client that failed for lack of dkv's CA certificate or token.
+"""Detects requests that failed because a locustfile's own HTTP client lacks dkv's CA certificate or token.
 
-It also produces advice for the user. Only the user classes that dkv provides get the cluster's credentials
-automatically. Any other user class may also send requests to other hosts, which must not see the token.
+It also produces advice on how to fix that. Only the Locust user classes that dkv provides get these credentials
+automatically. Other classes do not, because they may also send requests to other hosts, which must not see the token.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ COUNT = "missing credentials"
 
 
 def is_cause(exception: object, response: object, url: object, nodes: Collection[str]) -> bool:
-    """Whether a failed request went to one of ``nodes``, and lacked the CA certificate or a valid token."""
+    """Whether a request failed because of missing credentials: the CA certificate or a valid token.
+
+    Only requests to one of the addresses in ``nodes`` count.
+    """
     if isinstance(response, Response):  # dkv's own users have the credentials.
         return False
     error = getattr(response, "error", None) or exception  # A locustfile may have replaced the exception.

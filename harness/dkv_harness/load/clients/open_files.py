@@ -15,9 +15,9 @@ WANTED = 10_000
 If the hard limit is lower than this, Locust does not raise the soft limit at all.
 """
 RESERVE = 32
-"""The number of file descriptors that users with their own HTTP connections must leave free.
+"""The number of file descriptors that Locust's simulated users may not use for their connections.
 
-The test needs them to poll the cluster and to write its results.
+The test needs these descriptors to poll the cluster and to write its results.
 """
 MESSAGE = os.strerror(errno.EMFILE)
 REMEDY = f"raise the limit by `ulimit -n {WANTED}`, or divide the users by --processes"

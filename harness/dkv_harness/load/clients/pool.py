@@ -1,5 +1,6 @@
-"""``Pool`` lends a connection to each request, so that no more connections exist than requests were in flight
-at once.
+"""``Pool`` shares HTTP connections among Locust's users. Each request borrows one and returns it afterwards.
+
+The number of connections therefore never exceeds the peak number of concurrent requests.
 """
 
 from __future__ import annotations
@@ -47,7 +48,10 @@ class Pool:
                 connection.close()
 
     def exchange(self, node: str, method: str, path: str, body: bytes, *, may_repeat: bool = False) -> Response:
-        """Send a request on the connection that was used last, which is the likeliest to be open."""
+        """Send a request to ``node`` on an idle connection, and return the reply.
+
+        The most recently used connection is chosen, because it is the most likely to be still open.
+        """
         idle = self._idle[node]
         connection = idle.pop() if idle else self._new(node)
         try:
@@ -56,10 +60,12 @@ class Pool:
             idle.append(connection)  # After an error it has closed itself, and opens again on demand.
 
     def open_ahead(self, node: str, share: float) -> None:
-        """Open a connection to ``node`` before the load, unless the pool already has enough for ``share`` of the users.
+        """Open a connection to ``node`` before the load begins.
 
-        A first request is sent on it, to consume the session tickets that follow a TLS handshake. Left unread, they
-        would make the idle socket readable, which ``Connection`` takes to mean that the node has closed it.
+        Nothing is done if the pool already has ``share`` times as many connections to that node as it has users. One
+        request is sent on the new connection, in order to read the session tickets that a server sends after a TLS
+        handshake. Unread tickets would make the idle socket readable, and ``Connection`` would conclude that the node
+        had closed it.
         """
         if self._made[node] < share * self.users:
             connection = self._new(node)

@@ -1,7 +1,8 @@
-"""Sends the users' operations through dkv's Python client, so that a test measures what a program would see.
+"""Sends the operations of Locust's users through dkv's Python client, to measure what a real program would see.
 
-All users of a process share one client, as the threads or tasks of a program do. Only its public interface is used.
-At a low rate, an ``AsyncClient`` may open its shared connection for writes only during the test, which delays them.
+All users of a process share one client, as the threads or tasks of a program would. Only the client's public interface
+is used. An ``AsyncClient`` opens its shared connection for writes on demand. At a low request rate that may happen only
+during the measurement, which then delays those writes.
 """
 
 from __future__ import annotations
@@ -22,12 +23,15 @@ from dkv_harness.load.clients.targets import Access
 OPENING_KEY = "load"
 SPREAD = "none"
 AT_LEADER = "weak"
-"""The read levels of the gets that are sent to open connections in advance.
+"""The read consistency levels of the dummy reads that make the client open its connections before the load begins.
 
-Gets at the level SPREAD go to all nodes in turn, and gets at AT_LEADER go to the leader.
+The client sends reads at the level SPREAD to all nodes in turn, and reads at the level AT_LEADER to the leader.
 """
 AHEAD_MAX = 256
-"""The maximum number of connections that are opened in advance. dkv's ``Client`` keeps no more idle connections."""
+"""The maximum number of connections that are opened before the load begins.
+
+More would be useless, because dkv's ``Client`` keeps at most this many idle connections.
+"""
 FILES_PER_USER = 8
 """The number of file descriptors that are budgeted per user when connections are opened in advance.
 
@@ -81,12 +85,12 @@ class PythonClient:
         self._opening = Semaphore()
 
     def open_ahead(self, level: str) -> None:
-        """Register a user that reads at ``level``, and make the client open a connection for each user registered so
-        far.
+        """Register one more Locust user, and make dkv's client open one connection for each user before the load
+        begins.
 
-        The client opens a connection only when all its connections are in use, so this sends growing numbers of
-        concurrent gets. After a failure it sends no more, since a cluster that does not serve should not delay the
-        test.
+        ``level`` is the consistency level of the user's reads. The client opens a connection only when all its existing
+        ones are busy, so this sends more and more concurrent reads. After a read has failed, no more are sent, so that
+        an unavailable cluster does not delay the test.
         """
         self._users = min(self._users + 1, AHEAD_MAX, open_files.limit() // FILES_PER_USER)
         with self._opening:

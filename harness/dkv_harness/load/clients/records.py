@@ -26,12 +26,12 @@ FILL_BYTES_MAX = 100_000_000
 FILL_BYTES_MAX is the maximum that is preloaded if neither ``--dkv-keys`` nor a workload is given.
 """
 FILL_QUOTA_SHARE_MAX = 0.5
-"""The maximum fraction of a store's quota that is preloaded if the user has not asked for a number of keys.
+"""The maximum fraction of a store's quota that preloaded keys may fill, unless the user set the number of keys.
 
-A full store would refuse the test's writes.
+The rest stays free, because a full store would refuse the test's writes.
 """
 RECORD_COST_BYTES_MIN = 1_000
-"""The minimum size that a record counts as when the time for a preload is estimated.
+"""The minimum size that is assumed for a record (a key and its value) when the duration of a preload is estimated.
 
 A smaller record takes about as long to write as one of this size.
 """
@@ -60,14 +60,15 @@ def batches(keys: int, value: str) -> Iterator[list[dict[str, Any]]]:
 class Records:
     """Chooses the keys for the operations of a YCSB workload.
 
-    A key is drawn by picking a position in a list. That list has first the ``loaded`` (preloaded) records, and then
-    this process's inserts in the order of their acknowledgement. The key of an insert is built from a separate number,
-    which ``new`` allocates.
+    An existing key is chosen by drawing a position in a list. That list begins with the ``loaded`` preloaded records.
+    The records that this process has inserted follow, in the order in which they were acknowledged. Each insert takes
+    eight bytes of memory.
 
-    Remembering an insert takes eight bytes. ``infix`` is a unique string in the keys of the inserts, so that they do
-    not collide with those of other workers or earlier tests.
+    The key of a new record is built from a number that ``new`` allocates, and from the unique string ``infix``. That
+    string keeps the keys distinct from those of other workers and earlier tests.
 
-    If ``zipf`` is given, it replaces YCSB's own skew, and draws among as many records as were preloaded.
+    If the distribution ``zipf`` is given, it is used instead of YCSB's own, over as many positions as there are
+    preloaded records.
     """
 
     def __init__(self, workload: Workload, loaded: int, infix: str, zipf: Zipf | None = None) -> None:
@@ -102,7 +103,10 @@ class Records:
         return next(self._numbers)
 
     def name(self, number: int) -> str:
-        """Return an inserted record's key. As in YCSB, it sorts randomly among the others, so that scans find it."""
+        """Return the key of the inserted record with this ``number``.
+
+        As in YCSB, the key sorts at a random position among the preloaded keys, so that scans come across it.
+        """
         return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._infix}{number}"
 
     def inserted(self, number: int) -> None:
@@ -111,5 +115,9 @@ class Records:
 
 
 def before(name: str) -> str:
-    """Return the ``after`` parameter that makes a scan begin at ``name``. ``~`` sorts after all characters in keys."""
+    """Return a string that sorts just before the key ``name``, for a scan that should begin at that key.
+
+    A scan's ``after`` parameter is exclusive. The string is ``name`` with its last character decremented and ``~``
+    appended, which sorts after all characters that keys use.
+    """
     return f"{name[:-1]}{chr(ord(name[-1]) - 1)}~"

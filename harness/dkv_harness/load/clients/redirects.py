@@ -27,9 +27,10 @@ ASK_AGAIN_S = 5.0
 In the meantime, followers forward the requests to that leader.
 """
 FORWARD_S = 1.0
-"""How long requests for a slot of keys ask a follower to forward them, after a redirect to an unreachable leader.
+"""How long requests are sent through a follower after a redirect has named a leader that is unreachable from here.
 
-After that time a request is redirected again, which shows whether the leader has changed.
+This applies to all requests for the same slot (hash class of keys), which ask the follower to forward them. After this
+time, one is allowed to be redirected again, to find out whether the leader has changed.
 """
 AHEAD_S = 0.5
 """How long the start of a test waits to find out whether the members' advertised addresses are reachable.
@@ -40,7 +41,7 @@ NODE_HEADER = "x-dkv-node"
 
 
 class Redirects:
-    """Finds the addresses at which this process can reach the leaders that one cluster's redirects name.
+    """Translates the leader addresses in a cluster's redirects into addresses that this process can reach.
 
     ``listed`` has the addresses from ``--host``, except for those of load balancers.
     """
@@ -49,7 +50,9 @@ class Redirects:
         self._listed = [*listed]
         self._access = access
         self._node_at: dict[str, str] = {}
-        """For each address that has answered: the name of its node, or "" if the answer had none."""
+        """Maps each address that has answered to the name of the node behind it, or to "" if the reply named
+        no node.
+        """
         self._searches = Group()
         self._searched_s: dict[str, float] = {}
         self._forwarded_until_s: dict[int | None, float] = {}
@@ -80,9 +83,10 @@ class Redirects:
     def address_of(self, leader: LeaderHint) -> str | None:
         """Return an address at which this process can reach ``leader``, or None if none is known.
 
-        An address from ``--host`` is preferred. The advertised address is returned only if it has answered before. With
-        None, the caller should ask a follower to forward the request. The advertised address is then tried in the
-        background, since an unreachable address would block the request until its timeout.
+        An address from ``--host`` is preferred. The address that the leader advertises is returned only if it has
+        answered before, because an unreachable address would block a request until its timeout. Otherwise that address
+        is tested in the background, and the result is None. The caller should then ask a follower to forward its
+        request.
         """
         for address in self._listed:
             if leader.id and self._node_at.get(address) == leader.id:
@@ -103,10 +107,10 @@ class Redirects:
         self._searches.spawn(self.identify, addresses)
 
     def note_redirect(self, address: str, leader: LeaderHint) -> None:
-        """Record that ``address`` has redirected a request to ``leader``.
+        """Record that ``address`` has redirected a request to ``leader``, in order to detect load balancers.
 
-        If the same address has identified itself as that leader before, it must be a load balancer, and is no longer
-        used as a node's address.
+        A leader never redirects to itself. So if this address identified itself as that same node earlier, it must be a
+        load balancer. It is then no longer used as the address of a node.
         """
         if address in self._listed and self._node_at.get(address) == leader.id:
             self._listed.remove(address)

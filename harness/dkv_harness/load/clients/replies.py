@@ -54,8 +54,10 @@ class Response:
         shards: str = "",
         error: BaseException | None = None,
     ) -> None:
-        """Store a reply. ``headers`` is either a mapping with lower-case names, or the raw reply, which is parsed on
-        demand.
+        """Store an HTTP reply.
+
+        ``headers`` is a mapping with lower-case names. It may instead be the raw bytes of the reply, from which the
+        headers are parsed when they are first needed.
         """
         self.status_code = status_code
         self.content = content
@@ -77,9 +79,9 @@ class Response:
 
     @property
     def invites(self) -> bool:
-        """Whether the reply has the header with which an idle leader asks clients to send it their linearizable gets.
+        """Whether the reply has the header that invites clients to send linearizable reads straight to the leader.
 
-        See ``dkv.protocol.invitations``.
+        A leader sends this header when it is idle. See ``dkv.protocol.invitations``.
         """
         if isinstance(self._headers, bytes):
             return self._headers.find(_INVITATION, 0, len(self._headers) - len(self.content)) >= 0
@@ -111,9 +113,11 @@ class _Headers(dict[str, str]):
 
 
 def usual_reply(data: bytes) -> Response | None:
-    """Parse ``data`` quickly if it is exactly one keep-alive reply in a node's usual form; otherwise return None.
+    """A fast path for parsing a reply. Return None unless ``data`` is exactly one keep-alive reply in dkv's usual
+    format.
 
-    The caller then uses the full parser, whose callback for each header would be a fifth of a request's CPU cost.
+    On None, the caller falls back to the full HTTP parser. That parser is slower: its callback for each header would
+    take a fifth of a request's CPU time.
     """
     begun = _USUAL.match(data)
     end = data.find(b"\r\n\r\n")
@@ -127,7 +131,10 @@ def usual_reply(data: bytes) -> Response | None:
 
 
 def failure(status: int, body: bytes | None, error: BaseException | None, *, mutates: bool) -> str | None:
-    """Return a failed request's error code; None for a 2xx or KEY_NOT_FOUND. ``status`` is 0 if there was no reply."""
+    """Return the error code of a request, or None if it succeeded.
+
+    A 2xx status and KEY_NOT_FOUND count as success. ``status`` is 0 if there was no reply.
+    """
     if status == 0:
         return _no_reply(error, mutates)
     if 200 <= status < 300:

@@ -1,6 +1,7 @@
-"""Finds the nodes to put under load, and the credentials for them.
+"""Finds the nodes that a load test sends its requests to, and the credentials for them.
 
-The nodes are those of ``--host``, else those that the testbed runs in its run directory, else those of ``DKV_NODES``.
+The first of these sources that applies is used: the option ``--host``, the cluster that the testbed runs in its run
+directory, and the variable ``DKV_NODES``.
 """
 
 from __future__ import annotations
@@ -83,19 +84,31 @@ class Target:
     run_dir: RunDir | None = None
     """The testbed's run directory, if the testbed runs the cluster."""
     follows_members: bool = False
-    """Whether nodes that join or leave during the test are added to ``addresses`` or removed. A given list is kept."""
+    """Whether ``addresses`` is updated when nodes join or leave during the test.
+
+    It is false if the user gave an explicit list of addresses, which is then never changed.
+    """
     is_from_visitor: bool = False
-    """Whether the host was typed into Locust's page without a login. Such a host gets no token."""
+    """Whether the host was entered in Locust's web UI, and that UI requires no login.
+
+    Anybody could have entered such a host, so the API token is not sent to it.
+    """
     conditions: str = ""
     """The conditions of a testbed cluster as text, such as "production, flush 2 ms"."""
     is_balanced: bool = False
-    """Whether users of the ``raw`` client send each request to the next address, and never remember a leader."""
+    """Whether requests go to the addresses in round-robin order, as through a load balancer, instead of to the leader.
+
+    It applies only to Locust users with the ``raw`` client.
+    """
     members_behind_proxy: tuple[str, ...] = ()
-    """The members' own addresses, if the only one of ``addresses`` is that of a load balancer or another proxy."""
+    """The addresses of the cluster's members, if ``addresses`` consists of a single load balancer or other proxy."""
     are_members_reachable: bool = True
     """Whether ``members_behind_proxy`` answer from this machine, so that they can be polled."""
     uses_links: bool = False
-    """Whether ``addresses`` are an application's links to the testbed's nodes, on which ``app-`` events act."""
+    """Whether ``addresses`` are ports of the testbed's application proxy instead of the nodes' own ports.
+
+    Events whose names begin with ``app-`` inject their faults in that proxy.
+    """
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
         """Return a description of this target that Locust's master sends to its workers, which pass it to
@@ -141,7 +154,11 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
 
 
 def _matched_with_testbed(target: Target, run_dir: str) -> Target:
-    """Add the testbed to the target of ``--host``, if its addresses lead to the nodes in that run directory."""
+    """If the addresses from ``--host`` belong to the testbed's cluster in ``run_dir``, record that in the target.
+
+    They may be the nodes' own addresses, those of a proxy in front of the nodes, or ports of the testbed's application
+    proxy. Return the updated target.
+    """
     with suppress(NoneNamed):
         if set(target.members_behind_proxy or target.addresses) <= set(_testbed_addresses(run_dir)):
             return _with_testbed(target, run_dir)
@@ -152,7 +169,10 @@ def _matched_with_testbed(target: Target, run_dir: str) -> Target:
 
 
 def nodes_by_link(run_dir: RunDir) -> dict[str, str]:
-    """Map the addresses of the testbed's applications to the names of their nodes. Empty if the testbed cannot tell."""
+    """Map each port of the testbed's application proxy, as an address, to the name of the node that it forwards to.
+
+    The result is empty if the testbed cannot be queried.
+    """
     try:
         return applications.nodes_by_link(run_dir)
     except HarnessError:
@@ -160,9 +180,10 @@ def nodes_by_link(run_dir: RunDir) -> dict[str, str]:
 
 
 def _with_testbed(target: Target, run_dir: str | None) -> Target:
-    """Add the testbed's run directory and conditions to the target.
+    """Return ``target`` with the run directory and the simulated conditions of the testbed's cluster filled in.
 
-    A cluster of ``up --production`` gets balanced requests, since a real one would have a load balancer.
+    If the cluster was started with ``up --production``, requests are spread over all nodes, because a real deployment
+    would have a load balancer.
     """
     roster = _running_roster(run_dir)
     is_balanced = target.is_balanced or roster.production
@@ -175,7 +196,10 @@ def visitors_target(host: str, run_dir: str | None, environ: Mapping[str, str]) 
 
 
 def _target_at(text: str, source: str, environ: Mapping[str, str]) -> Target:
-    """Return the cluster at the addresses in ``text``. A single address is asked for the other members."""
+    """Return the ``Target`` for the addresses in ``text``.
+
+    If there is only one address, the node at that address is queried for the addresses of the other members.
+    """
     access = find_access(text, None, environ)
     addresses = _parsed_addresses(text, source)
     if len(addresses) > 1:
@@ -195,9 +219,10 @@ def _target_at(text: str, source: str, environ: Mapping[str, str]) -> Target:
 
 
 def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
-    """At a worker: build the target that the master described in ``description``. Raises NoCluster.
+    """On a Locust worker, build the ``Target`` from the ``description`` that the master sent. Raises NoCluster.
 
-    The token in a testbed's run directory is used only if all addresses belong to that directory's nodes.
+    The API token in the local run directory is used only if all the described addresses belong to that directory's
+    nodes.
     """
     addresses = tuple(description["addresses"])
     if description["kind"] == "typed":
@@ -212,7 +237,10 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
 
 
 def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir | None:
-    """At a worker: return the run directory if the master's testbed cluster runs in it, on this machine."""
+    """On a Locust worker, return the local run directory if it holds the cluster that the master has described.
+
+    Return None if the testbed does not run that cluster on this machine.
+    """
     if description["kind"] != "testbed":
         return None
     with suppress(NoCluster):
@@ -224,10 +252,11 @@ def local_run_dir(description: Mapping[str, Any], run_dir: str | None) -> RunDir
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
-    """Load the token and the certificate authority named by DKV_TOKEN_FILE and DKV_TLS_CA. Raises NoCluster.
+    """Load the API token and the CA certificate from the files that DKV_TOKEN_FILE and DKV_TLS_CA name. Raises
+    NoCluster.
 
-    Without ``host``, they default to the testbed's own files. They are not flags, because a master sends its flags to
-    the workers and shows them in the web UI.
+    If no ``host`` is given, the testbed's own files are the default. These settings are environment variables, not
+    flags, because Locust's master sends its flags to the workers and shows them in the web UI.
     """
     token_file = environ.get(TOKEN_VARIABLE) or None
     ca = environ.get(CA_VARIABLE) or None

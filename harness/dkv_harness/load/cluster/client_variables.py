@@ -48,10 +48,10 @@ class ClientVariables:
         self._own = {}
 
     def links(self, target: Target) -> tuple[str, ...]:
-        """Return the addresses in the user's ``DKV_NODES`` if they are an application's proxy addresses for this
-        cluster.
+        """Return the addresses in the user's ``DKV_NODES``, if they lead to this cluster through the application proxy.
 
-        Otherwise return an empty tuple.
+        That proxy is the testbed's means of injecting faults between an application and the nodes. For any other
+        addresses, return an empty tuple.
         """
         named = self._named()
         if target.run_dir is None or not named or _overlap(named, target.addresses):
@@ -59,9 +59,10 @@ class ClientVariables:
         return named if _overlap(named, [*nodes_by_link(target.run_dir)]) else ()
 
     def warning(self, target: Target, own_addresses: Sequence[str] = ()) -> str:
-        """Return a warning if the user's ``DKV_NODES`` has no address of this cluster, or else "".
+        """Return a warning if the user's ``DKV_NODES`` has no address of the cluster under test, or else "".
 
-        ``own_addresses`` are those of the nodes, which the target lacks if it consists of an application's links.
+        If ``target`` has the addresses of the testbed's application proxy, pass the nodes' real addresses as
+        ``own_addresses``, so that these are recognised too.
         """
         named = self._named()
         of_cluster = [*target.addresses, *target.members_behind_proxy, *own_addresses]

@@ -30,9 +30,9 @@ STATUS_S = 1.0
 """The timeout for a node's metrics or version. A slower node is left out."""
 CALM_S = 2.0
 CALM_POLL_S = 2.0
-"""Polling is reduced once a cluster has had no command, change or fault for ``CALM_S``.
+"""The interval between polls of all nodes once the cluster has had no command, change or fault for ``CALM_S``.
 
-All its nodes are then queried only once every ``CALM_POLL_S``, to find the problems that the leader cannot see.
+In between, only the leader is polled. The polls of all nodes find the problems that the leader cannot see.
 """
 LEADER_S = 0.2
 """The timeout for asking a single node, such as the leader. A poll of all nodes waits longer."""
@@ -47,9 +47,9 @@ _NORMAL_STATES = (State.RUNNING, State.STOPPED)
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
-    """Return a condition for each node process that is paused, stopping, killed or dead.
+    """Return a ``Condition`` (an entry for the test's chart) for each node that is paused, stopping, killed or dead.
 
-    Only the testbed's supervisor is asked, so a silent node does not delay this.
+    Only the testbed's supervisor is queried, so an unresponsive node cannot delay the call.
     """
     try:
         nodes = ask(run_dir, "state")["nodes"]
@@ -103,8 +103,10 @@ class ClusterPoller:
         self.run_dir = run_dir
         self._kept = KeptConnections()
         self._known_pids: set[int] = set()
-        """The pids of the nodes that ran at the first poll or have answered since. Any other node is reported as
-        starting.
+        """The pids of the node processes that are known to have finished starting.
+
+        These are the processes that were running at the first poll, or have answered since. Any other process is
+        reported as starting.
         """
         self._last = Poll(())
         self._polled_s = -math.inf
@@ -226,10 +228,10 @@ def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | N
 
 
 def _headline_by_name(survey: Survey) -> Headline:
-    """Return the one-line health summary for a cluster status in which the members are identified by address.
+    """Return the one-line health summary of a cluster whose nodes are known only by their addresses.
 
-    The members are first matched to the voters, which are identified by name. The health is judged only if the
-    addresses of all voters are known. Otherwise a healthy cluster might seem to lack a quorum.
+    Raft lists the voters by name, so each address is first matched to a node's name. The health is judged only if every
+    voter was matched to an address. Otherwise a healthy cluster might seem to lack a quorum.
     """
     named: dict[str, Member] = {}  # Two addresses may belong to one node.
     for member in survey.members:

@@ -45,7 +45,11 @@ FOLLOW_S = 1.0
 
 
 class DkvCluster(UnderLoad):
-    """A cluster of dkv. ``nodes`` chooses the node for a request, and is set once a cluster was found."""
+    """A dkv cluster under load.
+
+    The attribute ``nodes`` is the object that picks the node for each request. It is set once the cluster has been
+    found.
+    """
 
     def __init__(self, environment: Environment, options: Namespace) -> None:
         super().__init__(environment, options)
@@ -60,8 +64,9 @@ class DkvCluster(UnderLoad):
         """The testbed's nodes that had been removed from the cluster before the test."""
         self._given_host = getattr(options, "host", None)
         self._own_urls: dict[str, str] = {}
-        """Maps the URL of each node that was found from the command line to the ``--host`` value (or "") that led to
-        it.
+        """Maps the URL of each node found so far to the ``--host`` value through which it was found, or to "" if none.
+
+        If Locust's web UI sends back one of these URLs as the host, the original value is used instead.
         """
         self._poller: conditions.ClusterPoller | None = None
         self._kept = KeptConnections()
@@ -70,7 +75,10 @@ class DkvCluster(UnderLoad):
         """
         self._target = targets.NO_NODES
         self._node_behind_link: dict[str, str] = {}
-        """If the load goes through an application's links: the node's own address for each link."""
+        """Maps each address of the testbed's application proxy to the real address of the node behind it.
+
+        It is empty unless the load goes through that proxy.
+        """
         self._temporary: Temporary | None = None
         self._variables = ClientVariables(os.environ)
 
@@ -97,7 +105,11 @@ class DkvCluster(UnderLoad):
         return self._target.members_behind_proxy if self._target.are_members_reachable else ()
 
     def _own_address(self, address: str) -> str:
-        """Return the address at which a node is polled. Polls bypass an application's links, and so their faults."""
+        """Return the node's real address, if ``address`` is a port of the testbed's application proxy.
+
+        Any other address is returned unchanged. Status polls use the real address, so that faults in the proxy do not
+        affect them.
+        """
         return self._node_behind_link.get(address, address)
 
     @property
@@ -140,8 +152,8 @@ class DkvCluster(UnderLoad):
     def _target_of(self, host: str) -> Target:
         """Find the cluster for ``host``.
 
-        A host that was entered in Locust's web UI is not trusted with the token, because anybody can use a page without
-        a login.
+        If the host was entered in Locust's web UI, the API token is not sent to it. A UI without a login can be used by
+        anybody, who could otherwise obtain the token.
         """
         options = self._options
         if self._is_typed(host):
@@ -180,7 +192,7 @@ class DkvCluster(UnderLoad):
         self._learn_links()
 
     def _learn_links(self) -> None:
-        """If the load goes through an application's links, find the node behind each of them."""
+        """If the load goes through the testbed's application proxy, look up which node is behind each proxy address."""
         if self._target.uses_links and self.run_dir:
             names_by_link = targets.nodes_by_link(self.run_dir)
             own = {name: address for address, name in self.names().items() if address not in names_by_link}
@@ -227,8 +239,8 @@ class DkvCluster(UnderLoad):
     def _prepare_redirects(self, redirects: Redirects) -> None:
         """Find out, before the load begins, at which addresses this process can reach the cluster's members.
 
-        Call this only once per cluster. A test is prepared a second time when its load starts, and that time counts
-        against ``--run-time``.
+        Call this only once per cluster. The test's preparation runs a second time when the load starts, and repeating
+        this search then would use up part of ``--run-time``.
         """
         answering = [node for node in self.addresses if not self._is_avoided(node)]
         if len(self.addresses) > 1:
@@ -266,7 +278,11 @@ class DkvCluster(UnderLoad):
             self._learn_links()
 
     def renew_routes(self) -> None:
-        """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
+        """Fetch the shard table again, which says which node leads for which keys, if replies have shown it to be
+        stale.
+
+        This request does not count in the test's results.
+        """
         if source := self.nodes.routes.take_source(time.monotonic()):
             with suppress(Unanswered):  # Until the next attempt, redirects lead to the right nodes.
                 table = self.access.read(source, routes.PATH, ASK_S)

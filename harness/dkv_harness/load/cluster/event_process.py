@@ -1,8 +1,11 @@
 """A child process that runs a load test's scheduled events, so that a busy load generator cannot delay them.
 
-It receives an ``Order``, and sends a ``Report`` after each event. It restores the cluster's previous faults when it
-receives the next message, or when its input ends because Locust was killed. It also starts the nodes of a system other
-than dkv, because only the process that started them can inject faults into their links and disks.
+An event is a testbed command such as ``kill leader``. The process receives the events in an ``Order``, and sends a
+``Report`` after each one. The next message after the order ends the test, and the process then restores the faults that
+the cluster had before. It does the same if its input closes because Locust was killed.
+
+For a system other than dkv, this process also starts the nodes. Only the process that started them can inject faults
+into their links and disks.
 """
 
 from __future__ import annotations
@@ -35,21 +38,30 @@ from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
 
 START_S = 180.0
-"""The timeout for the process to get ready. Another system may take 90 s to serve, after its disks were mounted."""
+"""The timeout for the process that runs a load test's events to become ready.
+
+It is long because that process may first have to mount the disks of a system other than dkv and start its nodes, which
+can take 90 s.
+"""
 END_S = 60.0
 """The timeout for the event process to end a test.
 
 It is long because a membership change may be under way, and each unresponsive node delays the healing.
 """
 PROGRESS_S = 20.0
-"""The interval at which the event process reports its measurement windows while a command is running.
+"""The interval at which the event process reports its measurement windows while a command is still running.
 
-This is needed because a command can take longer than Locust keeps the data of individual requests.
+Locust keeps the data of individual requests only for a limited time. If a long command were reported only at its end,
+the first requests of its window would already be gone.
 """
 
 
 class Setup(msgspec.Struct):
-    """The cluster to act on. Unless ``system`` is dkv, the process starts ``count`` nodes in ``path``."""
+    """Tells the process that runs a load test's events which cluster to act on.
+
+    ``path`` is the run directory. If ``system`` is not dkv, the process starts a cluster of ``count`` nodes there
+    itself.
+    """
 
     path: str
     system: str = registry.DKV
@@ -63,7 +75,10 @@ class Setup(msgspec.Struct):
 
 
 class Order(msgspec.Struct):
-    """The message that tells the event process to run one test's events. Its times are arguments of ``EventDriver``."""
+    """The message that tells the event process to run one test's events.
+
+    Its timing fields are passed on to ``EventDriver``, which documents them.
+    """
 
     events: tuple[Event, ...]
     began_s: float
@@ -110,7 +125,9 @@ class EventProcess:
         self._child.send(order)
 
     def reports(self) -> Iterator[Report]:
-        """Yield the reports up to the next ``ready``."""
+        """Yield the event process's reports, up to and including the one that says that it is ready for the
+        next test.
+        """
         while True:
             try:
                 report = self._child.receive(Report)

@@ -65,7 +65,11 @@ class Foreign(UnderLoad):
         self.nodes: tuple[Node, ...] = ()
         self._avoided: set[str] = set()
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
-        """For each client: all nodes in its own random order, and those that it uses now (updated in place)."""
+        """For each client, two lists of nodes: all nodes in the client's own random order, and the nodes that it uses
+        now.
+
+        The client shares the second list, so that list is updated in place.
+        """
         self._process: EventProcess | None = None
         """The process that runs the nodes, if they were started for this test."""
 
@@ -139,7 +143,10 @@ class Foreign(UnderLoad):
         return client
 
     def _learn_nodes(self) -> None:
-        """Restrict the clients to nodes that answer and are not candidates, if there are any."""
+        """Query the nodes, and restrict the clients to those that answer and are not Raft candidates.
+
+        If no node qualifies, candidates are used too.
+        """
         members = self._survey().members
         silent = {member.rest for member in members if member.status is None}
         electing = {member.rest for member in members if member.status and member.status.role == Role.CANDIDATE}
@@ -164,7 +171,10 @@ class Foreign(UnderLoad):
     def do(
         self, client: AdaptedClient, command: dict[str, Any], on_empty: Callable[[], None] = lambda: None
     ) -> str | None:
-        """Run a get, set or delete. Return its error code, or None. A get that finds no value calls ``on_empty``."""
+        """Run a get, set or delete. Return its error code, or None if it succeeded.
+
+        If a get finds no value, ``on_empty`` is called.
+        """
         try:
             if command["cmd"] == "get":
                 if wait(client.read(command["key"])).value is None:
@@ -192,7 +202,10 @@ class Foreign(UnderLoad):
             wait(client.close())
 
     def event_process(self) -> AbstractContextManager[EventProcess]:
-        """Return the process that has started the nodes, which outlives the test."""
+        """Return a context manager for the process that runs the test's events.
+
+        That process has also started the nodes, so it keeps running after the ``with`` block ends.
+        """
         assert self._process is not None, "events need nodes that were started here"
         return nullcontext(self._process)
 

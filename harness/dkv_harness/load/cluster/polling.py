@@ -1,4 +1,7 @@
-"""Fills a test's ``Timeline`` with the cluster's conditions and resource use. Each function runs until it is killed."""
+"""The background loops that record a cluster's leader, faults and resource use in a load test's ``Timeline``.
+
+Each public function runs in a greenlet until that greenlet is killed.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +35,11 @@ They are polled less often while the cluster has no faults and gets no commands.
 WATCHERS_PERIOD_S = 1.0
 SCRAPE_PERIOD_S = 2.0
 SCRAPE_GAP_S = 1.0
-"""The minimum time between two metrics scrapes of one node (SCRAPE_PERIOD_S), and of any nodes (SCRAPE_GAP_S).
+"""The minimum time between any two fetches of ``/metrics``, from whichever nodes.
 
-A scrape blocks its node for 5 to 12 ms. At these intervals it delays too few requests to change the p99, and scraping
-takes about 1 % of a core however many nodes there are.
+SCRAPE_PERIOD_S is the minimum time between two fetches from the same node. A fetch blocks its node for 5 to 12 ms. At
+these intervals it delays too few requests to change the p99, and the fetches take about 1 % of a core regardless of the
+number of nodes.
 """
 
 
@@ -44,14 +48,14 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
 
     ``users`` returns the number of running Locust users.
 
-    A poll of the nodes waits a second for an unresponsive node, so a pause would appear in the chart only after its
-    effect. The process states are therefore polled separately, and recorded together with the latest poll of the nodes.
-    If the leader in that poll has been killed or paused since the poll began, it is not shown as the leader, even if it
-    is running again.
+    There are two polls. The slow one queries the nodes, and waits a second for a node that does not answer. On its own,
+    it would show a pause only after the pause had affected requests. So a fast poll reads the states of the processes,
+    and is recorded together with the latest slow poll.
 
-    The latest poll may also show a node as stopped or starting although it has recovered since. A rolling restart stops
-    the next node at that moment, so two nodes would seem to be down. Such nodes are therefore queried again while any
-    process is paused, stopping or dead.
+    The slow poll's result may be outdated, which is corrected in two ways. First, its leader is not shown as leader if
+    that node was killed or paused after the poll began, even if it is running again. Second, while any process is
+    paused, stopping or dead, the nodes that the slow poll found stopped or starting are queried again. Otherwise a
+    rolling restart would seem to have two nodes down: the one that has just recovered, and the next one.
     """
     poll = Poll(())
     poll_began_s = noted_s = time.monotonic()
@@ -95,7 +99,7 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
 
 
 def usage(machine: Machine, ledger: Ledger) -> None:
-    """Read the operating system's counters and Locust's own at each whole second."""
+    """Record the CPU and memory counters of the operating system and of Locust once a second, until killed."""
     while True:
         used = _shielded(machine.read)
         ledger.used(CLOCK.now_s(), used.nodes, [*used.readings, *profiling.of_locust(ledger.window)])
@@ -103,7 +107,7 @@ def usage(machine: Machine, ledger: Ledger) -> None:
 
 
 def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
-    """Scrape all nodes at the start, and from then on one at a time."""
+    """Fetch the nodes' ``/metrics`` until killed: from all nodes at the start, and then from one node at a time."""
     gap_s = 0.0
     while addresses := cluster.polled:
         for address in addresses:

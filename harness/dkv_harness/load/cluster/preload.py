@@ -1,4 +1,7 @@
-"""Writes a test's keys before its load. Gets would otherwise find nothing, or the values of an earlier test."""
+"""Writes a load test's keys before the load begins. This is called the *preload*.
+
+Without it, the test's reads would find no values, or values left over from an earlier test.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +41,9 @@ class Preload:
         self._options = options
         self._say = say
         self._tried_for: tuple[str | None, int, int] | None = None
-        """The (host, number of keys, value size) for which a preload was last attempted, or None if it must be done
-        again.
+        """The (host, number of keys, value size) of the last attempted preload, so that the same one is not repeated.
+
+        It is None if the next test needs a new preload.
         """
         self.why_not = ""
         """The reason why no keys were preloaded although the user would expect them, or ""."""
@@ -51,7 +55,10 @@ class Preload:
         If the access token may not count all keys, it covers only the keys under the load test's prefix.
         """
         self.prefixed_keys: int | None = None
-        """The number of keys under the load test's prefix. It is None if the total in ``stored_keys`` is sufficient."""
+        """The number of keys in the store that begin with the load test's key prefix.
+
+        It is None if they were not counted, because the total in ``stored_keys`` was sufficient.
+        """
 
     @property
     def is_done(self) -> bool:
@@ -62,11 +69,12 @@ class Preload:
         self._tried_for = None
 
     def prepare(self, cluster: UnderLoad, environment: Environment, plan: Plan) -> None:
-        """Preload the test's keys if that is safe, and otherwise record the reason in ``why_not``.
+        """Write the test's keys before the load begins, if that is safe. If it is not, record the reason in
+        ``why_not``.
 
-        A cluster that the testbed does not run is preloaded only if the plan has a ``workload``. Only then does a
-        failure raise NoCluster. The user classes of a custom locustfile may use keys of their own, so for them keys are
-        preloaded only on request.
+        If the plan has a ``workload``, the keys are always written, and a failure raises NoCluster. Without a workload,
+        they are written only to a cluster that the testbed runs. If the locustfile also defines its own user classes,
+        which may use other keys, they are written only if the user passed ``--dkv-keys``.
         """
         options = self._options
         has_given_keys = plan.has_our_users and are_keys_given(options)

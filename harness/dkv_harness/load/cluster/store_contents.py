@@ -18,23 +18,26 @@ from dkv_harness.load.clients import records
 
 IN_FLIGHT_MAX = 4
 WINDOW_BYTES_MIN = 4 * 1024
-"""Limits for preloading: the maximum number of requests in flight, and their initial total size in bytes.
+"""The initial limit on the total bytes in flight while keys are preloaded. IN_FLIGHT_MAX limits the requests.
 
-``dkv import`` uses the same limits. On a slow link, larger requests would delay the heartbeats until the leader is
-deposed.
+``dkv import`` uses the same limits. On a slow link, larger requests would delay the heartbeats so much that the leader
+would be deposed.
 """
 COMMAND_BYTES = 50
 """The size in bytes of one set command in a request, not counting its value."""
 RECORD_OVERHEAD_BYTES = 175
 """What a node counts against its quota for a record, besides the value: the key, its revision, and Python's objects."""
 SAMPLED_KEYS = 32
-"""How many records are read, to estimate how much of the store a preload merely replaces."""
+"""The number of the test's keys that are read before a preload, to estimate how much existing data it overwrites."""
 
 Batch = list[dict[str, Any]]
 
 
 def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None:
-    """Write batches of sets of equal size and distinct keys, several at a time. Raises DkvError."""
+    """Write the ``batches`` to the store, with several requests in flight at a time. Raises DkvError.
+
+    Each batch is a list of set commands. The commands must all have the same size, and distinct keys.
+    """
     window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * records.BATCH_BYTES_MAX)
     in_flight: deque[gevent.Greenlet] = deque()
 
@@ -101,10 +104,11 @@ def _greatest_share_of_keys(shards: Mapping[str, Any]) -> float:
 
 
 def _mean_stored_bytes(client: Client, keys: int) -> float:
-    """Estimate the mean stored size of the test's keys by reading a sample. A missing key counts as 0 bytes.
+    """Estimate how many bytes each of the test's keys already takes in the store, by reading a sample of them.
 
-    The sample is evenly spaced, but skips the first keys, because an earlier test has written those even if it had no
-    preload.
+    A key that does not exist counts as 0 bytes. The sample is evenly spaced, but leaves out the lowest-numbered keys.
+    Any previous load test on this store will have written those, even without a preload, so they would make the
+    estimate too high.
     """
     numbers = {int(keys * (part + 0.5) / SAMPLED_KEYS) for part in range(SAMPLED_KEYS)}
     values = (client.get(records.key(number)) for number in numbers)

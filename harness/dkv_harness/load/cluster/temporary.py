@@ -1,4 +1,7 @@
-"""A temporary cluster for a load test that was given none. It is deleted when this process ends, in any way."""
+"""A temporary cluster that a load test starts if the user has not specified one.
+
+The cluster is deleted when this process exits, for whatever reason.
+"""
 
 from __future__ import annotations
 

@@ -47,25 +47,30 @@ class UnderLoad(ABC):
         self.access = OPEN
         self.is_balanced = False
         self.conditions = ""
-        """``is_balanced`` and ``conditions`` are as in ``Target``."""
+        """The cluster's simulated conditions as text, such as "production, flush 2 ms".
+
+        ``is_balanced``, set above, says whether requests go to all nodes in turn. Both are copied from ``Target``.
+        """
         self.description: Any = None
         """A description of the cluster that the master sends to its workers, which pass it to ``follow_master``."""
         self.links: tuple[str, ...] = ()
-        """The addresses in ``DKV_NODES``, if an application reaches this cluster through them.
+        """The addresses in ``DKV_NODES``, if they lead to this cluster through the testbed's application proxy.
 
-        The instances of a ``FleetUser`` test connect to these addresses too.
+        The service instances that a ``FleetUser`` test simulates connect to these addresses too.
         """
         self.other_cluster = ""
         """A warning if ``DKV_NODES`` names another cluster."""
         self._host: str | None = None
-        """The value of Locust's ``host`` after ``aim`` last looked for the cluster. It shows whether ``host`` has
-        changed.
+        """The value that Locust's ``host`` had when the method ``aim`` last looked for the cluster.
+
+        If ``host`` differs from it, the cluster must be looked up again.
         """
         self._for_application = False
         self._given: list[str | None] = [None]
-        """The values to which dkv has set Locust's ``host``.
+        """The values that this class has assigned to Locust's global ``host``.
 
-        A user class whose host is one of these values has no host of its own: Locust copied the value to it.
+        Locust copies the global host to the user classes. So if a user class has one of these values as its host, the
+        locustfile did not choose it.
         """
         self._hosts_at_start = [user.host for user in environment.user_classes]
         self._named_by_class = ""
@@ -76,12 +81,17 @@ class UnderLoad(ABC):
         master's value.
         """
         self._keeps_default = False
-        """Whether ``default_host`` stays in Locust's ``host``, from where Locust copies it to all user classes.
+        """Whether Locust's global ``host`` is left set to ``default_host``, instead of being cleared by
+        ``hide_default``.
 
-        That is safe once no user can get a host of its own any more.
+        Locust copies the global host to all user classes, which would overwrite a host that the locustfile chose for a
+        class. So this becomes true only when no such class has its own host, or has a constructor that may still set
+        one.
         """
         self.lacks_host = False
-        """Whether an HTTP user has no host, and there is no cluster to give it."""
+        """Whether a Locust user that sends HTTP requests was left without a host, because no cluster was
+        found for it.
+        """
         self._names: dict[str, str] = {}
 
     # Finding the cluster.
@@ -95,7 +105,7 @@ class UnderLoad(ABC):
     @property
     @abstractmethod
     def addresses(self) -> tuple[str, ...]:
-        """The nodes' addresses, as they are known now. An application may be tested without any."""
+        """The currently known addresses of the nodes. It is empty in a test of an application that uses no cluster."""
 
     @property
     def node_count(self) -> int:
@@ -108,7 +118,7 @@ class UnderLoad(ABC):
 
     @property
     def url(self) -> str:
-        """The URL of the first node that is not avoided, or else of the first node."""
+        """The URL of the first node that is considered healthy, or of the first node if none is."""
         first = min(self.addresses, key=self._is_avoided)
         return f"{self.access.scheme}://{first}"
 
@@ -165,9 +175,10 @@ class UnderLoad(ABC):
         return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
-        """Find the cluster provisionally, so that ``default_host`` is set before the locustfile's listeners run.
+        """Find the cluster provisionally, so that ``default_host`` is set before the locustfile's event listeners run.
 
-        A listener may still set an application's host, so the next call of ``aim`` looks for the cluster again.
+        Such a listener may still change a host. The result is therefore not cached, and the next call of ``aim`` looks
+        for the cluster again.
         """
         self.aim(events, may_start=may_start)
         self._host = None
@@ -229,7 +240,10 @@ class UnderLoad(ABC):
             self.show_default()
 
     def _may_get_host(self, user: Any) -> bool:
-        """Whether a class has a host of its own, or a constructor that has not run yet and may choose one."""
+        """Whether the Locust user class ``user`` has, or may still get, a host that the locustfile chose.
+
+        It may still get one if it has a custom constructor that has not run yet.
+        """
         return user.host not in self._given or (user not in self._hostless and package_of(user.__init__) != "locust")
 
     def show_default(self) -> None:
@@ -240,17 +254,25 @@ class UnderLoad(ABC):
             self._environment.host = self.default_host
 
     def hide_default(self) -> None:
-        """Undo ``show_default``, since Locust would overwrite the host that a listener has given to a class."""
+        """Clear Locust's global ``host`` again after ``show_default`` has set it.
+
+        Locust copies the global host to all user classes. That would overwrite a host that one of the locustfile's
+        event listeners has set for a class.
+        """
         if self._environment.host == self.default_host and not self._keeps_default:
             self._environment.host = None
 
     @abstractmethod
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
-        """Use the cluster of ``host``, or find or start one, and set ``description``. Return where it was found."""
+        """Locate the cluster, store its ``description``, and return a text that says where it was found.
+
+        If ``host`` is given, use the cluster at that address. Otherwise look for a running cluster, or start one if
+        ``may_start`` allows it.
+        """
 
     @abstractmethod
     def _use_described(self, description: Any) -> None:
-        """Use the cluster of a master's ``description``."""
+        """On a Locust worker, connect to the cluster in the ``description`` that the master sent."""
 
     @abstractmethod
     def _as_host(self) -> str:
@@ -293,7 +315,10 @@ class UnderLoad(ABC):
         return None
 
     def fill(self, value: str, on_sent: Callable[[int], None] = lambda _: None) -> None:
-        """Write each record once, as YCSB does. ``on_sent`` gets the number of records so far. Raises NoCluster."""
+        """Preload the store: write ``value`` once to each of the test's keys, as YCSB does. Raises NoCluster.
+
+        ``on_sent`` is called with the number of keys sent so far.
+        """
 
         def batches() -> Batches:
             sent = 0
@@ -312,7 +337,10 @@ class UnderLoad(ABC):
     # Events.
 
     def owned(self) -> RunDir:
-        """Return the cluster's run directory, which events need. Raises NoCluster if the testbed does not run it."""
+        """Return the cluster's run directory, which is needed to run events such as ``kill leader``.
+
+        Raises NoCluster if the cluster is not run by the testbed, and so has no such directory.
+        """
         if self.run_dir is None:
             raise NoCluster(
                 "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot inject faults "
@@ -332,7 +360,9 @@ class UnderLoad(ABC):
 
     @property
     def means(self) -> tuple[bool, bool]:
-        """Two flags: whether this object started the nodes in kernel network namespaces, and whether on FUSE disks."""
+        """A pair of flags for the nodes that this object started: (they run in network namespaces, they use FUSE
+        disks).
+        """
         return False, False
 
     # Polling.
@@ -356,7 +386,10 @@ class UnderLoad(ABC):
         return conditions.of_processes(own) if (own := self.run_dir) else []
 
     def answers(self, node: str) -> bool:
-        """Whether a node that the last poll found stopped or starting answers now. It waits only briefly."""
+        """Query ``node`` with a short timeout, and return whether it answers.
+
+        It is meant for a node that was stopped or starting at the last poll.
+        """
         return False
 
     @property

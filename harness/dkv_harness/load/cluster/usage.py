@@ -42,12 +42,12 @@ _SAMPLE = re.compile(
 A full parser would block Locust's users for several milliseconds.
 """
 PROCESSES_MAX = 256
-"""More than the nodes, workers and helper processes of any test on one machine."""
+"""An upper bound on the number of nodes, Locust workers and helper processes that a test runs on one machine."""
 
 
 @dataclass(slots=True)
 class Used:
-    """What was read at one moment: the CPU time and memory of some nodes, and further counters."""
+    """One reading of resource usage: the CPU time and memory of some nodes, and other counters."""
 
     nodes: dict[str, Usage] = field(default_factory=dict)
     readings: list[Reading] = field(default_factory=list)
@@ -81,7 +81,7 @@ def watchers_in(metrics: bytes) -> int | None:
 
 
 def is_on_this_machine(address: str) -> bool:
-    """Whether a node's address is one of this machine, as far as one can tell without looking it up."""
+    """Whether a node's ``address`` refers to this machine. No DNS lookup is made, so an alias may be missed."""
     host = host_in(address)
     own = {each.address for interface in psutil.net_if_addrs().values() for each in interface}
     return is_loopback(host) or host in own or host == socket.gethostname()
@@ -96,12 +96,14 @@ def cpu_limiter(run_dir: RunDir) -> str:
 
 
 class Machine:
-    """Reads the operating system's counters, which cost the nodes nothing and work while one is paused.
+    """Reads resource usage from the operating system. This costs the nodes nothing, and works while a node is paused.
 
-    *Other programs* are all processes but Locust, the cluster, and their descendants. Their CPU time is the machine's
-    minus the test's, so it includes processes that a container cannot see.
+    It also measures the CPU time of *other programs*, meaning all processes except Locust, the cluster and their
+    descendants. That time is computed as the machine's total minus the test's own, so it includes processes that are
+    invisible inside a container.
 
-    ``knows_all`` is false if the test has further processes on this machine. Other programs are then not measured.
+    Pass ``knows_all=False`` if the test has more processes on this machine that this class cannot identify. Other
+    programs are then not measured.
     """
 
     def __init__(self, run_dir: RunDir | None, *, knows_all: bool) -> None:
@@ -208,7 +210,7 @@ class Machine:
 
 
 def _read_node_cores(pids: Iterable[int]) -> Iterator[Reading]:
-    """Yield how many cores the nodes may use, and how busy those are."""
+    """Yield readings of the number of CPU cores on which the nodes may run, and of how busy those cores are."""
     allowed: set[int] = set()
     for pid in pids:
         with suppress(OSError):  # It has ended.

@@ -23,20 +23,20 @@ Fewer requests do not keep a cluster busy, however long each takes.
 """
 BACKLOG_S_MIN = 0.05
 SLOWDOWN_MIN = 2
-"""Thresholds for deciding that a cluster has a backlog of requests.
+"""The thresholds for deciding that requests are queueing up in the cluster (a backlog).
 
-It has one if the requests in flight would take it at least BACKLOG_S_MIN, and at least SLOWDOWN_MIN times its usual
-latency. A step of the limit search starts with only enough users for that time, so a burst from a late load generator
-cannot be larger.
+The time that the cluster would need for all requests in flight must be at least BACKLOG_S_MIN, and at least
+SLOWDOWN_MIN times its usual latency. A step of ``--dkv-find-limit`` starts with too few users to exceed that. So a
+burst of requests from a load generator that fell behind is not mistaken for a backlog.
 """
 LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
 
 
 class Cores(NamedTuple):
-    """CPU usage during one measurement window, as fractions of the window's duration.
+    """CPU usage during one measurement window. Each value is a fraction of the window's duration.
 
-    ``running`` is the time for which a load generator process ran, ``waiting`` the time for which it waited for a core,
-    and ``machine`` the time for which its machine was busy.
+    ``running`` is the fraction in which a load generator process ran, and ``waiting`` the fraction in which it waited
+    for a free core. ``machine`` is how busy its whole machine was.
     """
 
     running: float = 0.0
@@ -45,7 +45,7 @@ class Cores(NamedTuple):
 
     @classmethod
     def of(cls, window: Window) -> Cores:
-        """Return the CPU usage of the load generator process that was idle for the least time in ``window``."""
+        """Return the CPU usage of the busiest load generator process during the measurement ``window``."""
         times_s = window.cpu_s, window.core_wait_s, window.machine_busy_s
         shares = (cls(*(min(1, each.get(name, 0) / window.seconds) for each in times_s)) for name in window.cpu_s)
         return max(shares, key=lambda each: each.running + each.waiting, default=cls())
@@ -78,10 +78,11 @@ class Cores(NamedTuple):
 
 
 def of_step(window: Window, usual_s: float) -> str:
-    """Describe the bottleneck of a ``--dkv-find-limit`` step that was too slow.
+    """Return a text that names the bottleneck of a step of ``--dkv-find-limit`` that was too slow.
 
-    ``usual_s`` is the latency at a low rate, or 0. If the cluster has a backlog, all users are waiting for it. Requests
-    are then late or queued through no fault of the load generator.
+    ``usual_s`` is the cluster's latency at a low request rate, or 0 if that is unknown. Requests that were sent late
+    normally point to the load generator. But if requests are queueing up in the cluster, all users are blocked waiting
+    for it, so the load generator is not blamed for the lateness.
     """
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
@@ -99,7 +100,10 @@ def of_step(window: Window, usual_s: float) -> str:
 
 
 def backlog_s(usual_s: float) -> float:
-    """Return the latency from which a cluster has a backlog. ``usual_s`` is its latency at a low rate."""
+    """Return the latency above which requests are considered to be queueing up in the cluster.
+
+    ``usual_s`` is the cluster's latency at a low request rate.
+    """
     return max(BACKLOG_S_MIN, SLOWDOWN_MIN * usual_s)
 
 
@@ -108,11 +112,14 @@ def _has_backlog(window: Window, usual_s: float) -> bool:
 
 
 def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:
-    """Return the "limited by …" line, which names the bottleneck of a measurement window in which users ran.
+    """Return the output line "limited by …", which names the bottleneck during a measurement window.
 
-    ``waited_s`` is the sum of the latencies of all requests, including failed ones. ``--dkv-find-limit`` is suggested
-    only if ``has_our_users``, because only dkv's user classes can send at a fixed rate. If users never pause and yet
-    seldom wait for an answer, they are waiting to be scheduled, so the load generator is the bottleneck.
+    ``waited_s`` is the sum of the latencies of all requests, including failed ones. If the users never pause between
+    requests and still spend little time waiting for replies, they must be waiting for the CPU. The load generator is
+    then the bottleneck.
+
+    The line suggests ``--dkv-find-limit`` only if ``has_our_users`` is true, because only dkv's own Locust user classes
+    can send at a fixed rate.
     """
     in_flight = waited_s / window.seconds
     waiting = min(1.0, waited_s / window.user_s)

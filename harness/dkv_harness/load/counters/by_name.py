@@ -51,9 +51,10 @@ class LongestByName:
             seconds[at_s] = max(took_ms, seconds.get(at_s, 0))
 
     def shown(self) -> dict[str, BySecond]:
-        """Return the latencies for the chart: those of the request names that had a success in the most seconds.
+        """Return the latency series that the chart shows, by request name.
 
-        The result is empty if a chart by name is not worth showing.
+        The names that had a successful request in the most seconds are chosen. The result is empty if a chart by name
+        is not worth showing.
         """
         self._flush()
         routes = self._longest_ms.keys()

@@ -12,7 +12,10 @@ from dkv_harness.results.record import NodeRequests, Requests
 from dkv_harness.runtime.node_names import by_number
 
 BITS = 8
-"""The leading bits of a latency that are kept. That is exact to 0.4 %, and keeps the workers' reports small."""
+"""The number of leading bits to which a latency is rounded.
+
+The error is at most 0.4 %, and the rounding keeps the workers' reports small.
+"""
 
 
 class LatenciesByNode:
@@ -33,7 +36,10 @@ class LatenciesByNode:
             self._micros[address, name].update(dict(counts))
 
     def times(self, requests: Collection[str], names: Mapping[str, str]) -> dict[str, Counter[int]]:
-        """Return each node's latencies of these requests. ``names`` maps addresses to the nodes' names, if known."""
+        """Return a latency histogram for each node, over the request names in ``requests``.
+
+        The keys are node names where ``names`` (address to name) has them, and otherwise addresses.
+        """
         found: defaultdict[str, Counter[int]] = defaultdict(Counter)
         for (address, name), counts in self._micros.items():
             if name in requests:
@@ -41,7 +47,10 @@ class LatenciesByNode:
         return dict(found)
 
     def record(self, seconds: float, names: Mapping[str, str]) -> dict[str, NodeRequests]:
-        """Return each node's reads and writes as the result record has them. ``seconds`` is the measured time."""
+        """Return each node's read and write statistics in the format of the test's saved result.
+
+        ``seconds`` is the length of the measured interval.
+        """
         every = {name for _, name in self._micros}
         writing = {name for name in every if is_write("", name)}
         reads = self.times(every - writing, names)

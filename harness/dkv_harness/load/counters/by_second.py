@@ -41,7 +41,10 @@ class BySecond(Mapping[int, float]):
         self[at_s] = self.get(at_s, 0) + count
 
     def during(self, seconds: range) -> list[float]:
-        """Return the numbers of consecutive seconds. That is faster than asking for each."""
+        """Return the values that are stored for the range ``seconds``, skipping the seconds without a value.
+
+        This is faster than looking up each second separately.
+        """
         values: list[float] = []
         for number in range(seconds.start // BLOCK_S, seconds.stop // BLOCK_S + 1):
             first_s = number * BLOCK_S

@@ -29,17 +29,20 @@ class Calls:
         self.open: dict[object, tuple[float, str, Name]] = {}
         """Maps each greenlet that is waiting for a request to the request's start time, method and name."""
         self.silent: dict[object, tuple[float, str, Name]] = {}
-        """Tracks the users that are within a task and use a client that is not instrumented.
+        """The users that are running a task with a client whose requests dkv cannot track.
 
-        It maps each one's greenlet to the time since which it has reported no request, and its last request's method
-        and name.
+        The key is the user's greenlet. The value is (the time since which the user has reported no request, the method
+        of its last request, the name of its last request).
         """
         self.classes: dict[object, str] = {}
         """Maps the greenlet of each user in ``silent`` to the name of the user's class."""
         self.in_on_start: dict[object, float] = {}
         """When each user that is in its ``on_start`` began that."""
         self.answered_by: dict[object, str] = {}
-        """The node that has answered the request which one of dkv's users is about to report."""
+        """Maps the greenlet of a dkv user to the node that answered its current request.
+
+        The entry is set just before the user reports that request to Locust.
+        """
         self.ledger = Ledger(0)
         """The ``Ledger`` that counts the requests of the current test."""
         self.user_ended_s = 0.0
@@ -57,8 +60,9 @@ class Calls:
         self.user_ended_s = CLOCK.now_s()
 
     def silent_classes(self) -> list[tuple[str, float]]:
-        """Return the name of each user class in ``silent``, with the longest time for which a user reported
-        no request.
+        """Return (class name, seconds) for each user class that has a user in ``silent``.
+
+        The seconds are the longest time for which one of those users has been in a task without reporting a request.
         """
         now_s = time.perf_counter()
         latest_first = sorted(self.silent.items(), key=lambda item: -item[1][0])
@@ -70,10 +74,10 @@ class Calls:
         return sum(now_s - began_s > ON_START_S_MAX for began_s in self.in_on_start.values())
 
     def is_cut_off(self) -> bool:
-        """Whether the success that is being reported is false, because the request's greenlet is being killed.
+        """Whether the request that is being reported as a success was really interrupted by a kill of its greenlet.
 
-        Locust's ``measure`` context manager reports such false successes. Requests in ``on_stop`` are real, although
-        Locust calls that method while it handles the same ``GreenletExit``.
+        Locust's ``measure`` context manager reports an interrupted block as a success. A request made in ``on_stop`` is
+        not interrupted, although Locust calls ``on_stop`` while it handles the ``GreenletExit`` that stops the user.
         """
         if not isinstance(error := sys.exception(), GreenletExit) or getcurrent() in self.open:
             return False
@@ -103,7 +107,10 @@ CALLS = Calls()
 
 
 def wait_of(call: tuple[float, str, Name]) -> Wait:
-    """Return how long a call of ``Calls`` has waited by now."""
+    """Return a ``Wait`` that says how long a request has been waiting so far.
+
+    ``call`` is the (start time, method, name) that ``Calls`` stores for the request.
+    """
     began_s, method, name = call
     age_s = time.perf_counter() - began_s
     return Wait(CLOCK.now_s() - age_s, age_s, str(method), str(name() if callable(name) else name))

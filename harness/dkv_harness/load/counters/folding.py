@@ -1,8 +1,10 @@
-"""``Folded`` takes over the request log of a long test, and keeps only what the verdict and the files need. Pure.
+"""``Folded`` saves memory in a long test by replacing old logged requests with summaries ("folding"). Pure.
 
-Requests arrive in the order of their ends, and an event is known only some time after it began. So requests first wait
-in buckets by the time at which they were due, and a bucket is *folded* into sums once it is SETTLE_S old. The work is
-done in steps of about a millisecond, between which the caller lets the load go on.
+It keeps only the data that the verdict and the result files need. A request cannot be summarised at once: requests are
+logged in the order in which they end, and an event such as a fault becomes known only some time after it began. So
+requests first wait in buckets, grouped by their scheduled start time. A bucket is summarised once it is SETTLE_S old.
+
+The work is done in steps of about a millisecond, so that the caller can let the load continue between steps.
 """
 
 from __future__ import annotations
@@ -22,9 +24,10 @@ from dkv_harness.results.folded_table import FoldedTable
 from dkv_harness.results.request_log import Request, RequestLog, Route
 
 SETTLE_S = 120.0
-"""The age at which requests are summarised ("folded"), because all reports and events of their time are known.
+"""The age at which logged requests are replaced by summaries ("folded") to save memory.
 
-It exceeds the maximum delay of a worker's report, and the longest wait between two actions of one testbed command.
+By then, all worker reports and all events from that time are known. The value exceeds both the maximum delay of a
+worker's report and the longest wait between two actions of one testbed command.
 """
 OPEN_S_MAX = 900.0
 """The maximum time for which an unanswered request delays the summarising ("folding") of later requests.
@@ -40,14 +43,15 @@ A step either does that or summarises one bucket.
 BITS = 8
 """The number of leading bits of a latency that are kept in the table of events. The error is at most 0.4 %."""
 PERIODS_MAX = 64
-"""The maximum number of time periods for which ``SuccessesByPeriod`` keeps a histogram of each route.
+"""The maximum number of time periods for which ``SuccessesByPeriod`` keeps latency histograms.
 
-Beyond it, periods are merged in pairs. The remaining half still gives three periods to each tenth of a test.
+When there are more, neighbouring periods are merged in pairs. That leaves half as many, which is still three periods
+for each tenth of a test.
 """
 GAPS_MAX = 10_000
-"""The maximum number of gaps between requests that are kept for one requirement term.
+"""The maximum number of gaps (times with no request in flight) that are stored for one ``--dkv-require`` limit.
 
-A single gap is enough to produce the warning that the term's requests were not being sent.
+The gaps serve to warn that requests were too sparse to test the limit, and one gap is enough for that warning.
 """
 
 Pauses = dict[tuple[str, str, float], float]
@@ -71,15 +75,20 @@ class Folded:
         self._observed_by_streams: dict[Term, _Observed] = {}
 
     def require(self, terms: Iterable[Term]) -> None:
-        """Set the requirement terms. For each term on a stall or recovery, the gaps between its requests are
-        recorded.
+        """Set the limits of ``--dkv-require`` (``terms``) that the summary must support.
+
+        For each limit on stall or recovery time, it records the gaps in which none of the relevant requests was in
+        flight.
         """
         of_times = [term for term in terms if term.measure in EVENT_TIMES]
         self._observed = {term: _Observed(term, self.table) for term in of_times}
         self._observed_by_streams = {term: _Observed(term, self.table) for term in of_times}
 
     def fold(self, log: RequestLog, pauses_s: Pauses, windows: Sequence[EventWindow], until_s: float) -> Iterator[None]:
-        """Empty the log, and fold what was due before ``until_s``. The caller may stop after any step."""
+        """Move all requests from ``log`` into time buckets, and summarise the buckets that end by ``until_s``.
+
+        This generator yields after each short step, and the caller may stop it at any yield.
+        """
         self.is_used = True
         self.table.set_windows(windows)
         yield from self._take(log)
@@ -90,7 +99,10 @@ class Folded:
         self._thin_out(pauses_s, until_s)
 
     def finish(self, log: RequestLog, waiting: Iterable[Request], windows: Sequence[EventWindow]) -> list[Cost]:
-        """Fold all that is left, with the open requests in ``waiting``, and return the table of events."""
+        """Summarise all remaining requests, and return the table of events with one row for each window.
+
+        ``waiting`` has the requests that are still unanswered, which are included too.
+        """
         self.table.set_windows(windows)
         for _ in self._take(log):
             pass
@@ -102,23 +114,26 @@ class Folded:
         return self.table.finish(windows)
 
     def unfolded(self, from_s: float = -math.inf, to_s: float = math.inf) -> Iterator[Request]:
-        """Yield the requests of the buckets that begin between two times."""
+        """Yield the requests that are not summarised yet, from the time buckets that start between ``from_s`` and
+        ``to_s``.
+        """
         for number, bucket in self._buckets.items():
             if from_s <= number * BUCKET_S < to_s:
                 yield from bucket.requests()
 
     def slowest(self) -> Iterator[Request]:
-        """Yield a small set of requests that includes, for any time bucket, the slowest request before it and
-        after it.
+        """Yield the few requests that are needed to find the slowest request before or after a given time.
+
+        For every time bucket, they include the slowest request before that bucket and the slowest request after it.
         """
         yield from (*self._slower_than_earlier, *self._slower_than_later)
         yield from self.unfolded()
 
     def observed(self, term: Term) -> list[Request]:
-        """Return a few long artificial requests that cover the periods in which the term's folded requests were
-        running.
+        """Return stand-ins for the summarised ("folded") requests to which the requirement ``term`` applies.
 
-        They leave the same gaps as the real requests, except for gaps that do not matter to the term.
+        Each stand-in is one long artificial request that spans a period in which real requests were in flight. So the
+        gaps between the stand-ins are those between the real requests. Gaps that cannot matter to ``term`` are omitted.
         """
         if not self.is_used:
             return []
@@ -171,7 +186,7 @@ class Folded:
 
 
 def as_requests(pauses_s: Pauses) -> list[Request]:
-    """Return the waits for the data of streams as requests."""
+    """Convert each recorded pause of a streamed response to a ``Request`` whose latency is the length of the pause."""
     return [
         Request(at_s, age_s, is_write(method, name), "", route=(name, method))
         for (name, method, at_s), age_s in pauses_s.items()
@@ -179,7 +194,10 @@ def as_requests(pauses_s: Pauses) -> list[Request]:
 
 
 def settled_until_s(now_s: float, open_since_s: Iterable[float]) -> float:
-    """Return the time before which all requests and events should be known, given when the open requests were due."""
+    """Return the time up to which all requests and events should be known, so that they can be summarised.
+
+    ``open_since_s`` has the scheduled start times of the requests that are still unanswered.
+    """
     return min([now_s - SETTLE_S, *(at_s for at_s in open_since_s if at_s > now_s - OPEN_S_MAX)])
 
 
@@ -188,7 +206,10 @@ def _rounded_s(seconds: float) -> float:
 
 
 class SuccessesByPeriod:
-    """Each route's successes by their latency in µs, in periods whose length doubles whenever there are too many."""
+    """Latency histograms (in µs) of successful requests, for each route (name and method) and each time period.
+
+    When there are too many periods, their length is doubled.
+    """
 
     def __init__(self) -> None:
         self._period_s = 1
@@ -214,9 +235,10 @@ class SuccessesByPeriod:
 
 
 class _Observed:
-    """The periods in which at least one request covered by a requirement term was in flight.
+    """The periods in which requests were in flight, counting only the requests that one ``--dkv-require`` limit covers.
 
-    Two periods are merged if the gap between them is within the term's limit, or lies outside all event windows.
+    Two periods are merged if the gap between them cannot matter: it does not exceed the limit, or it lies outside all
+    event windows.
     """
 
     def __init__(self, term: Term, table: FoldedTable) -> None:

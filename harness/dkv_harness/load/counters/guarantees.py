@@ -10,15 +10,21 @@ from typing import NamedTuple
 from dkv_harness.load.clients import fleet_rows
 
 MISSED = "EVENT_MISSED"
-"""A watch skipped an acknowledged change without an error, and delivered a later one of the same key."""
+"""The failure code for a watch that silently skipped an acknowledged change.
+
+The watch reported no error, and then delivered a later change of the same key.
+"""
 REPEATED = "EVENT_REPEATED"
-"""A change's revision is not greater than that of the key's previous change."""
+"""The failure code for a watch that delivered a change whose revision is not above the key's previous revision."""
 TWO_LEADERS = "TWO_LEADERS"
 EXPIRED_EARLY = "EXPIRED_EARLY"
 REGISTRATION_LOST = "REGISTRATION_LOST"
 LOCK_LOST = "LOCK_LOST"
 LATE = "EVENT_TIMEOUT"
-"""A change is overdue. That is an ordinary failure, since a store that is down delivers nothing."""
+"""The failure code for a change that a watch has not delivered in time.
+
+It is an ordinary failure and not a broken guarantee, because a store that is down delivers nothing.
+"""
 
 VIOLATIONS = {
     MISSED: "a watch missed a change",

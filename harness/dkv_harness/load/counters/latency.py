@@ -20,15 +20,22 @@ from dkv_harness.results.request_log import Route, title_of
 from dkv_harness.runtime.terminal import table
 
 BITS = 11
-"""The leading bits of a latency that are kept, as in an HDR histogram with three significant digits. Counting rounded
-values in a dict takes a tenth of the time of recording them in the histogram.
+"""The number of leading bits to which a latency is rounded, as in an HDR histogram with three significant digits.
+
+The rounded values are counted in a dict, which is ten times as fast as recording them in such a histogram.
 """
 UNTIMED = -1
-"""Stands for the latency of a success that was reported without one. It counts in rates and shares."""
+"""The placeholder latency for a successful request that was reported without a latency.
+
+Such a request still counts towards the throughput and the percentage of failures.
+"""
 
 
 def rounded(micros: int, bits: int = BITS) -> int:
-    """Round to the midpoint of the values with the same leading ``bits`` bits, so that few distinct values remain."""
+    """Round a latency so that few distinct values remain.
+
+    All values with the same leading ``bits`` bits form a range, and the result is the midpoint of that range.
+    """
     shift = micros.bit_length() - bits
     return micros if shift <= 0 else (micros >> shift << shift) + (1 << shift - 1)
 
@@ -39,14 +46,17 @@ def spellings(name: str, method: str) -> tuple[str, ...]:
 
 
 class Part(StrEnum):
-    """How and when requests ended. The values are the fields of a worker's report."""
+    """The categories in which requests are counted, by their outcome and by when they ended.
+
+    Each value is also the name of a field in a worker's report.
+    """
 
     ANSWERED = "counts"
     """Successes within the measured interval, counted by latency. Only these count towards the throughput."""
     ANSWERED_LATER = "later"
     """Successes that were due within the interval and ended after it, by latency."""
     ANSWERED_OUTSIDE = "outside"
-    """Successes of what a locustfile sends before or after the interval, by latency."""
+    """Successful requests that a locustfile sent before or after the measured interval, counted by latency."""
     FAILED = "failures"
     FAILED_OUTSIDE = "failures outside"
     """FAILED (within the measured interval) and FAILED_OUTSIDE (before or after it) count failures by error code."""
@@ -86,7 +96,7 @@ class Latencies:
         self._parts[Part.OPEN][name, method][rounded(round(seconds * 1e6))] += 1
 
     def put_outside(self) -> None:
-        """Note that all requests so far came before the interval."""
+        """Reclassify all requests counted so far as lying outside the measured interval, which begins only now."""
         for inside, outside in ((Part.ANSWERED, Part.ANSWERED_OUTSIDE), (Part.FAILED, Part.FAILED_OUTSIDE)):
             for route, counts in self._parts[inside].items():
                 self._parts[outside][route].update(counts)
@@ -101,14 +111,17 @@ class Latencies:
         }
 
     def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
-        """Add what ``encode`` returned in another process. ``is_later`` says that the interval had ended before."""
+        """Add the counts that ``encode`` returned in another process.
+
+        Set ``is_later`` if they arrive after the measured interval has ended.
+        """
         for part in Part:
             rows = self._parts[Part.ANSWERED_LATER if is_later and part is Part.ANSWERED else part]
             for name, method, counts in encoded.get(part, ()):
                 rows[name, method].update(dict(counts))
 
     def routes(self, name: Which = None) -> set[Route]:
-        """Return the chosen routes."""
+        """Return the routes, as (request name, method) pairs, that ``name`` selects. None selects all routes."""
         if name is not None and not isinstance(name, str):
             return {*name}
         return {route for rows in self._parts.values() for route in rows if name in (None, *spellings(*route))}
@@ -195,7 +208,10 @@ class Latencies:
         return None if micros is None else micros / 1e3
 
     def histogram(self, name: Which = None) -> Any:
-        """Return an HDR histogram of all successes and the ages of open requests, for a script's own figures."""
+        """Return an HDR histogram of the latencies, from which a script can compute its own statistics.
+
+        It includes all successful requests, and the time that each unanswered request has waited so far.
+        """
         return statistics.histogram(self._timed(name, *SUCCESSES, Part.OPEN))
 
     def slowest_s(self, name: Which = None) -> float:
@@ -203,7 +219,10 @@ class Latencies:
         return float(max(self._timed(name, *SUCCESSES), default=0)) / 1e6
 
     def requests(self, seconds: float, name: Which = None) -> Requests:
-        """Return the chosen requests as the result record has them. ``seconds`` is the length of the interval."""
+        """Return the statistics of the requests that ``name`` selects, in the format of the test's saved result.
+
+        ``seconds`` is the length of the measured interval.
+        """
         answers, waits = self._times(name)
         return Requests(
             succeeded=self.successes(name),
@@ -229,7 +248,11 @@ class Latencies:
         return [*success_lines(self.result(seconds)), *self.remarks(), *self.failure_lines()]
 
     def remarks(self) -> list[str]:
-        """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
+        """Return the notes for the latency table: one on requests outside the measured interval, and one on unanswered
+        requests.
+
+        A note is omitted if there are no such requests.
+        """
         lines = []
         if outside := self._sum(None, Part.ANSWERED_OUTSIDE, Part.ANSWERED_LATER).total():
             lines.append(

@@ -26,13 +26,16 @@ from dkv_harness.runtime.masking import masked
 
 NAMES_MAX = 100
 OTHERS = "(other names)"
-"""The name under which requests are counted together once a process has seen NAMES_MAX different names.
+"""Once a process has counted NAMES_MAX different request names, it counts all further names under this one.
 
-Names that occur in a requirement are always counted separately. The limit is needed because a locustfile that does not
-name its requests produces one name for each URL.
+The limit is needed because a locustfile that does not name its requests produces one name for each URL. Names that
+occur in ``--dkv-require`` are always counted separately.
 """
 OTHER_CODES = "(other codes)"
-"""Stands for all codes after the first NAMES_MAX, since a locustfile's own message may differ for each failure."""
+"""Once NAMES_MAX different failure codes were seen, all further codes are counted under this one.
+
+The limit is needed because a locustfile may report a different message for each failure.
+"""
 
 
 class Wait(NamedTuple):
@@ -50,7 +53,7 @@ class Wait(NamedTuple):
 
 
 class Users(NamedTuple):
-    """What the users of one process were waiting for, when that was last looked at."""
+    """A snapshot of the Locust users of one process, with the requests for which they were waiting."""
 
     open: Sequence[Wait] = ()
     silent: Sequence[Wait] = ()
@@ -61,13 +64,16 @@ class Users(NamedTuple):
     paced: Sequence[str] = ()
     """The names of the user classes in which at least one user has waited for the pacer to schedule a request."""
     silent_classes: Sequence[tuple[str, float]] = ()
-    """The classes of the users in ``silent``, each with its longest silence."""
+    """(class name, seconds) for each user class in ``silent``.
+
+    The seconds are the longest time for which a user of that class was in a task without reporting a request.
+    """
     in_on_start: int = 0
     """How many users have been in their ``on_start`` for long."""
 
 
 class Row(NamedTuple):
-    """How the requests of one method and name are counted."""
+    """The properties of one kind of request (a method and a name) that decide how it is counted."""
 
     name: str
     is_write: bool
@@ -105,8 +111,10 @@ class Ledger:
         self.is_stopping = False
         self._codes: set[str] = set()
         self.at_list_end: Ledger | None = None
-        """The snapshot of this ledger's window and open requests that ``prolong`` took when the list of
-        events ended.
+        """A snapshot of this ledger's counts and unanswered requests from when the last event of ``--dkv-events``
+        ended.
+
+        ``prolong`` takes it if the measurement continues after that moment.
         """
         self._frozen: Ledger | None = None
         self._stopped: Ledger | None = None
@@ -134,9 +142,10 @@ class Ledger:
     def note(
         self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0, node: str = ""
     ) -> None:
-        """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``.
+        """Count a request that has just ended. ``code`` is its failure code, or "" for a success.
 
-        ``node`` is the address of the node that answered, if that is known.
+        ``held_s`` is the part of its latency that a pause of the load generator caused. ``node`` is the address of the
+        node that answered, if known.
         """
         window = self.window
         name, writes, has_term = self.row(method, name)
@@ -167,7 +176,10 @@ class Ledger:
             self.log.note(due_s, took_s or 0, writes, code, held_s, (name, method))
 
     def note_message(self, method: str, name: str, code: str, message: Callable[[], str]) -> None:
-        """Keep the text of the first failure with a name and a code. Only then is ``message`` called."""
+        """Store a failure's message, unless one is already stored for the same request name and code.
+
+        The function ``message`` builds the text, and is called only if the text is needed.
+        """
         key = self.row(method, name).name, self._bounded(code)
         messages = self.window.messages
         if key not in messages and len(messages) < MESSAGES_MAX and (text := message()):
@@ -193,7 +205,7 @@ class Ledger:
             self.timeline.used(now_s, nodes)
 
     def begin(self, now_s: float) -> None:
-        """Begin the measured interval, or begin it again. What has ended so far lies outside of it."""
+        """Start or restart the measured interval. Requests that have already ended count as outside the interval."""
         self.began_s = now_s
         self.is_preparing = False
         self.window.begin(now_s)
@@ -203,7 +215,7 @@ class Ledger:
         self.window.ended_s = min(now_s, self.closed_s)
 
     def close(self) -> None:
-        """End the measured interval where it stands."""
+        """End the measured interval at the time up to which ``advance`` has extended it."""
         self.closed_s = self.window.ended_s
 
     def note_pause(self, pause: Wait) -> None:
@@ -230,7 +242,11 @@ class Ledger:
                 return
 
     def requests_around(self, from_s: float, to_s: float) -> list[Request]:
-        """Return the requests between two times that are not folded yet. The bounds may be off by a latency."""
+        """Return the logged requests from about ``from_s`` to ``to_s``, except those already replaced by summaries.
+
+        Some requests are selected by their start time and others by their end time. So a request that crosses a bound
+        may or may not be included.
+        """
         return [*self.folded.unfolded(from_s, to_s), *self.log.ended_between(from_s, to_s)]
 
     def requests_since(self, from_s: float) -> list[Request]:
@@ -310,7 +326,7 @@ class Ledger:
         return max((users.stopped_s for users in self.users.values()), default=math.inf)
 
     def cut(self) -> Window:
-        """End the current window, begin the next, and return the one that ended."""
+        """End the current measurement window, start a new one, and return the ended window."""
         window = self.window
         self.window = Window(self.window.ended_s)
         self.abandoned = []

@@ -18,7 +18,10 @@ from dkv_harness.runtime.node_names import listed
 
 
 def of_locust(window: Window) -> Iterator[Reading]:
-    """Yield Locust's own counters, for the report's charts. The CPU is the mean of its processes."""
+    """Yield the readings of Locust's own resource counters, for the report's charts.
+
+    The CPU time is the mean over all Locust processes.
+    """
     yield Reading(Quantity.LOCUST_CPU, sum(window.cpu_s.values()), sum(window.observed_s.values()))
     yield Reading(Quantity.LOCUST_LATE, window.late_s, window.late_micros.total())
 
@@ -62,8 +65,8 @@ def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> I
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """The further data from which the cause of slow requests is diagnosed, besides a window and its resource
-    profile.
+    """Extra data for diagnosing why requests were slow, in addition to the measurement window and its
+    resource profile.
     """
 
     names: Mapping[str, str] = field(default_factory=dict)

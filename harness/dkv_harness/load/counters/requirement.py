@@ -1,7 +1,7 @@
 """Parses ``--dkv-require``, such as ``p99<20ms,failures<0.1%,rate>2000``, and checks a test against it. Pure.
 
-Each comparison is a term. It is about the whole test, or about its events: those of ``--dkv-events``, and any
-that come by hand.
+Each comparison, such as ``p99<20ms``, is called a *term*. A term applies either to the whole test or to the test's
+events, such as faults. Those events may be listed in ``--dkv-events`` or caused manually.
 """
 
 from __future__ import annotations
@@ -47,9 +47,10 @@ _MICROS = {unit: round(unit_s * 1e6) for unit, unit_s in UNIT_S.items()}
 
 
 class Term(NamedTuple):
-    """One comparison, such as ``get.p99<20ms``.
+    """One comparison of ``--dkv-require``, such as ``get.p99<20ms``.
 
-    ``name`` is one of the ``spellings`` of the requests that it is about, or None for all. ``limit`` is in ``unit``.
+    ``name`` selects the requests (``get`` in the example), in any form that ``spellings`` returns. None selects all
+    requests. ``limit`` is the number (20), and ``unit`` is its unit.
     """
 
     text: str
@@ -59,7 +60,7 @@ class Term(NamedTuple):
     limit: float
     unit: str
     event: int | None = None
-    """The number of the event that it is about, or EACH_EVENT; None if it is about the whole test."""
+    """The number of the event to which this term applies, EACH_EVENT for all events, or None for the whole test."""
 
     @property
     def per_cent(self) -> float:
@@ -81,7 +82,7 @@ class Finding(NamedTuple):
     term: Term
     value: float | None
     where: str = ""
-    """For a term about each event, text that names the event with this value, such as " in event 2"."""
+    """Text that says where the value was measured, such as " in event 2" for a term that applies to every event."""
 
     @property
     def held(self) -> bool:
@@ -213,7 +214,10 @@ def _of_nodes(term: Term, nodes: causes.Nodes) -> Finding:
 
 
 def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
-    """Return the terms that an event has already missed in a running test. Rows without results yet are ignored."""
+    """Return the ``--dkv-require`` limits (``terms``) that were already violated during an event of a running test.
+
+    ``costs`` has the measurements of each event. Events that have no measurements yet are skipped.
+    """
     found = (
         Finding(term, of_event(term, cost), f" in event {number}")
         for term in terms
@@ -249,9 +253,10 @@ def _of_events(term: Term, costs: Sequence[Cost], if_silent: float | None) -> Fi
 
 
 def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
-    """Return the name of an incomplete row of the table of events that the term refers to, or "" if there is none.
+    """Return the name of an event that ``term`` cannot be checked for, because some of its requests were discarded.
 
-    A row is incomplete if some of its requests are missing.
+    ``costs`` is the table of events. The name may also be that of its row REST. Return "" if no relevant row lacks
+    requests.
     """
     for number, cost in enumerate(costs[1:], 1):
         if cost.is_incomplete and term.event in (EACH_EVENT, number):
@@ -291,16 +296,16 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
 
 
 def is_about(term: Term, route: Route, is_write: bool) -> bool:
-    """Whether a term on a stall or a recovery is about these requests."""
+    """Whether ``term``, a required limit on stall or recovery time, applies to the requests of ``route``."""
     if term.name:
         return term.name in spellings(*route)
     return term.measure != ("read-stall" if is_write else "write-stall")
 
 
 def counts_failures(terms: Iterable[Term], route: Route) -> bool:
-    """Whether a ``failures`` term for the whole test covers this route.
+    """Whether a whole-test limit on failures, such as ``failures<1%``, applies to the requests of ``route``.
 
-    If so, that term alone decides whether the route's failures fail the test, whenever they occur.
+    If so, that limit alone decides whether their failures fail the test, regardless of when they occur.
     """
     names = (None, *spellings(*route))
     return any(term.measure == FAILURES and term.event is None and term.name in names for term in terms)

@@ -45,7 +45,10 @@ class Quantity(Enum):
 
 
 class Reading(NamedTuple):
-    """A counter's present value. ``node`` is "" for Locust and the machine, and only a round trip has a ``peer``."""
+    """The current value of one resource counter.
+
+    ``node`` is "" for the counters of Locust and of the machine. ``peer`` is set only for round trip times.
+    """
 
     quantity: Quantity
     total_s: float
@@ -116,8 +119,8 @@ class Resources:
     def mean(self, quantity: Quantity, from_s: float, to_s: float, node: str = "") -> float | None:
         """Return the mean of a quantity over a period, or None if nothing was counted.
 
-        A round trip time has one mean for each peer. The result is then that of the slowest peer that is needed for a
-        majority.
+        For round trip times, a node has one mean for each peer. The result is then the mean of the slowest peer among
+        the fastest peers that complete a majority.
         """
         if (quantity, node) not in self._counters:
             return None

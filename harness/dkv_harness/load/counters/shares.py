@@ -9,7 +9,10 @@ from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.results import wording
 
 WINDOW_S = 5
-"""The table compares the first and the last WINDOW_S of a test. A cluster checks for hot slots every 2 × WINDOW_S."""
+"""The table of requests by node compares a test's first WINDOW_S seconds with its last WINDOW_S seconds.
+
+For comparison, a cluster checks for heavily used (hot) slots every 2 × WINDOW_S.
+"""
 
 
 class Shares:

@@ -10,13 +10,16 @@ from dkv_harness.load.counters.window import Window
 
 MISSING_SHARE_MAX = 0.01
 MISSING_S_MAX = 1.0
-"""A test may fall short by MISSING_SHARE_MAX of its requests, or by those due in MISSING_S_MAX if that is more. The
-latter allows for the test's start and end, and for moving a dead worker's load to the others.
+"""Tolerances for a test at a fixed rate that sends fewer requests than were scheduled.
+
+It may miss the fraction MISSING_SHARE_MAX of its requests, or MISSING_S_MAX seconds' worth of requests, whichever is
+more. The second tolerance allows for the test's start and end, and for moving a dead worker's load to the other
+workers.
 """
 UNDER_WAY_S = 0.2
-"""A tolerance: the requests of this many seconds may be missing from any count.
+"""A count of requests may be too low by this many seconds' worth of requests.
 
-Those requests, or the worker's report that contains them, may still be in flight.
+The latest requests, or the worker's report that contains them, may still be in flight.
 """
 ONLY_OURS = "a rate paces only the operations of a KvUser, so set the load of other clients by -u and wait_time"
 

@@ -1,8 +1,10 @@
-"""Selects the slow requests that a diagnosis must explain, and finds the node or event where they cluster. Pure.
+"""Selects the slow requests that a diagnosis must explain, and finds a node or event where they are concentrated. Pure.
 
-They are the requests of the latency requirement that was missed by the largest factor. If none was missed, they are the
-reads or the writes, whichever have the greater total waiting time. The latency to explain is then the one that splits
-that waiting time in half. So a single long stall can outweigh thousands of fast requests, as it does for the users.
+If latency requirements were missed, the requests come from the one that was missed by the largest factor. Otherwise
+they are either the reads or the writes, whichever have the greater sum of latencies.
+
+In the second case, the latency to explain is a weighted median: slower requests account for half of that sum. So a
+single long stall can outweigh thousands of fast requests, as it does for the users.
 """
 
 from __future__ import annotations
@@ -30,14 +32,15 @@ OTHERS_COUNT_MIN = 20
 CONCENTRATION_MIN = 3
 """Thresholds for deciding that slow requests are concentrated at one node or in one event.
 
-That node or event must have at least SLOW_COUNT_MIN slow requests. They must be CONCENTRATION_MIN times as frequent
-there as among the other requests, and there must be at least OTHERS_COUNT_MIN other requests.
+That node or event must have at least SLOW_COUNT_MIN slow requests. Its fraction of slow requests must be
+CONCENTRATION_MIN times the fraction elsewhere. There must also be at least OTHERS_COUNT_MIN requests elsewhere to
+compare with.
 """
 NODE_SHARE_MIN = 2 / 3
 EVENT_SHARE_MIN = 0.4
-"""The minimum share of all slow requests that one node, or one event, must have to be named as their location.
+"""The minimum fraction of all slow requests that a node or an event must have for the diagnosis to name it.
 
-The share for events is below a half, because a list of events often has two that cause similar stalls.
+For events the fraction is below a half, because a test often has two events that cause similar stalls.
 """
 ANSWERING_SHARE_MIN = 0.2
 """A node that answered this share of the slow requests may be their cause."""
@@ -55,7 +58,10 @@ served locally.
 
 @dataclass(frozen=True, slots=True)
 class Focus:
-    """The requests of some ``routes`` that took ``from_us`` or longer. Their typical latency is ``latency_us``."""
+    """The slow requests that a diagnosis must explain: those of ``routes`` that took at least ``from_us``.
+
+    ``latency_us`` is their typical latency.
+    """
 
     title: str
     routes: Collection[Route]
@@ -114,9 +120,9 @@ def _count_from(times: Mapping[int, int], from_us: float) -> int:
 
 
 def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str]) -> SlowRequests:
-    """Describe the slow requests that ``focus`` selects, except for the event in which they occurred.
+    """Return the statistics of the slow requests that ``focus`` selects.
 
-    ``names`` maps addresses to node names.
+    The result does not yet say in which event they occurred. ``names`` maps addresses to node names.
     """
     latencies = window.latencies
     slow_by_route = {route: _count_from(_times(latencies, [route]), focus.from_us) for route in focus.routes}

@@ -24,9 +24,15 @@ from dkv_harness.results.percentiles import percentile
 from dkv_harness.survey.survey import Health
 
 BITS = 7
-"""The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
+"""The number of leading bits to which a latency is rounded.
+
+The error is at most 1 %, and one second's requests have only a few hundred distinct values.
+"""
 UNCOMPRESSED_S = 30
-"""The latencies of older seconds are compressed, from up to 10 KB for each worker to about 300 bytes in all."""
+"""The age in seconds from which a second's latency histogram is compressed.
+
+That shrinks it from up to 10 KB for each worker to about 300 bytes in total.
+"""
 FIGURES_MAX = 2_000
 """The maximum number of chart points whose statistics are cached.
 
@@ -99,8 +105,11 @@ class Usage(NamedTuple):
 
 @dataclass(slots=True)
 class Span:
-    """The time for which a condition held: from the first poll that saw it to the first that did not, or to the last
-    poll."""
+    """The period during which a cluster condition, such as "n2 paused", was observed.
+
+    It starts at the first poll that saw the condition. It ends at the first poll that no longer saw it, or else at the
+    latest poll.
+    """
 
     condition: Condition
     from_s: float
@@ -159,7 +168,9 @@ class Timeline:
         return next(iter(self.users), 0)
 
     def begin_at(self, zero_s: int) -> None:
-        """Leave out what was polled before ``zero_s``, which has just passed."""
+        """Make the timeline start at ``zero_s``, a time that has just passed, and drop the poll results from
+        before it.
+        """
         self.users = {zero_s: 0} | {at_s: count for at_s, count in self.users.items() if at_s >= zero_s}
         self.spans = list(self._open.values())
         self.memberships = list(self._members.values())
@@ -238,7 +249,10 @@ class Timeline:
     def note_poll(
         self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
     ) -> None:
-        """Record a poll: exactly these conditions hold now. A voter that joins or leaves gets a span of length 0."""
+        """Record one poll of the cluster. ``conditions`` is the complete set of conditions that hold now.
+
+        If a voter has joined or left since the previous poll, that is recorded as a span of length 0.
+        """
         self._compress_old_seconds()
         for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
             self.users[at_s] = users  # A poll can take longer than a second.

@@ -26,15 +26,18 @@ STREAMS = "streams"
 They are counted here because Locust never reports a stream that lasts for the whole test.
 """
 PAUSE_S_MIN = 1.0
-"""The minimum length of a pause in a streamed response that is always recorded.
+"""A pause in a streamed response is always recorded if it lasts at least this long.
 
-Shorter pauses are recorded only for the table of events, since any stream is allowed to be silent for twice this long.
+Shorter pauses are recorded only if the test builds a table of events. They cannot affect the verdict otherwise, because
+every stream is allowed to be silent for twice this time.
 """
 LATE_MS_MAX = 1.0
 """A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
 LATE_SHARE_MAX = 0.5
-"""How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
-about the generator than about the cluster.
+"""The maximum delay with which the load generator may send requests, as a fraction of their latency.
+
+Delay and latency are compared at the same percentile. With a greater delay, the measured latency says more about the
+load generator than about the cluster.
 """
 MESSAGES_MAX = 10
 """The maximum number of failure messages that are kept. Locust's own list of failures has all of them."""
@@ -100,7 +103,10 @@ class Window:
         requirements.
         """
         self.due = 0.0
-        """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
+        """The number of requests that should have been sent at the requested rate.
+
+        Only the process that sets the rate counts them, not a worker.
+        """
         self.user_s = 0.0
         """The total running time of all Locust users. Only the process that leads the test counts it, not a worker."""
 
@@ -119,7 +125,7 @@ class Window:
 
     @property
     def late_s(self) -> float:
-        """The sum of all requests' lateness."""
+        """The sum of the delays with which requests were sent after their scheduled times."""
         return sum(micros * count for micros, count in self.late_micros.items()) / 1e6
 
     @property

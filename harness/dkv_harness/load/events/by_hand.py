@@ -27,7 +27,10 @@ from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.survey.survey import State
 
 POLLED_LEAD_S = 0.5
-"""A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
+"""The window of an event that was detected by polling starts this long before the poll that detected it.
+
+The event may have happened earlier, because the cluster is polled only four times per second.
+"""
 UNSEEN_S = 2.0
 """The maximum delay with which a poll notices a change.
 
@@ -46,7 +49,10 @@ _POLLED: dict[str, tuple[str, str]] = {
     LEAVES: ("leave {}, by hand", ""),
     LEADS: (spontaneous.TAKES_THE_LEAD, ""),
 }
-"""Maps a node's state to the names of the events that begin and end it. The second is "" if the end is no event."""
+"""Maps a polled node state to two event names: one for entering the state, and one for leaving it.
+
+The second name is "" if leaving the state does not count as an event.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,10 +71,11 @@ class Seen:
 def windows(
     seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float, window_s: float
 ) -> list[EventWindow]:
-    """Return the windows of the ``listed`` events, followed by those of the others.
+    """Return the time windows of all events: first the ``listed`` ones from ``--dkv-events``, then all others.
 
-    A window that begins within another takes over the rest of its time. If no events are listed, the time before the
-    first is the quiet (baseline) window. If there are no events at all, the result is empty.
+    If a window begins inside another, the earlier window ends there and the new one gets the remaining time. If no
+    events are listed, the time before the first event is the quiet (baseline) window. If there are no events at all,
+    the result is empty.
     """
     ends = ends_s(seen.acts)
     found = [*_commands(seen, ends, window_s), *_polled(seen, ends, listed, window_s)]
@@ -92,9 +99,10 @@ def windows(
 
 
 def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> Disturbances:
-    """Return when the first deliberate event (listed or manual) began, and when each change of the cluster was over.
+    """Return the start of the first deliberate event, and the times at which changes of the cluster were completed.
 
-    A crash, an unresponsive node or an election that no command caused is not deliberate, and excuses no failures.
+    An event is deliberate if it is in ``--dkv-events`` or was caused manually. A crash, an unresponsive node or an
+    election that no command caused is not deliberate. So it does not make failed requests acceptable.
     """
     events = [(act.began_s - LEAD_S, act.done_s) for act in seen.acts if act.began_s < now_s]
     events += [(window.at_s - LEAD_S, window.done_s or now_s) for window in listed if window.at_s]
@@ -158,7 +166,10 @@ def _healed_s(act: Act, later_acts: Iterable[Act]) -> float:
 def _polled(
     seen: Seen, ends: Mapping[Act, float], listed: Sequence[EventWindow], window_s: float
 ) -> Iterator[EventWindow]:
-    """Yield the windows of the polled changes that no act, crash or other fault explains."""
+    """Yield an event window for each change that polling found and that has no known cause.
+
+    Known causes are testbed commands, crashes and other faults.
+    """
     faults = ends.items()
     causes = [(act.began_s, to_s) for act, to_s in faults] + [(crash.at_s, math.inf) for crash in seen.crashes]
     causes += [(window.at_s, window.done_s) for window in listed if window.error]

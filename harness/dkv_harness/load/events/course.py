@@ -41,12 +41,15 @@ LOWERINGS_MAX = 3
 Each time at least halves the rate, so if three times do not help, the rate is not the problem.
 """
 ORDER_S = 1.5
-"""The baseline (quiet) window is evaluated at least this long before the first event that has a fixed time.
+"""The test evaluates its baseline period at least this long before the first event that has a fixed start time.
 
 That leaves enough time for the event to start punctually.
 """
 CATCH_UP_S = 1.0
-"""How long a load that has fallen behind its rate gets to catch up. It does if the cause was only a brief pause."""
+"""How long the load generator gets to catch up after it has fallen behind the requested rate.
+
+That is enough if only a brief pause caused the backlog.
+"""
 OVERTIME_S_MAX = 15.0
 """The maximum time for which the load continues after the last listed event, to see whether failures stop.
 
@@ -121,7 +124,10 @@ class Course:
 
     @property
     def has_warm_up(self) -> bool:
-        """Whether the test's duration counts from the end of a warm-up. A search has one before each step instead."""
+        """Whether the test begins with a warm-up that does not count towards its duration.
+
+        It is false for ``--dkv-find-limit``, which warms up before each of its steps instead.
+        """
         return bool(self._run.plan.rate_per_s) and not self._run.plan.finds_limit
 
     @property
@@ -178,7 +184,7 @@ class Course:
         self._measured_from_s = min(self._measured_from_s, time.monotonic())
 
     def _cut(self) -> Window:
-        """End a step of a search, and return it with the requests that are still open."""
+        """End the current step of ``--dkv-find-limit``, and return its measurements, including unanswered requests."""
         run = self._run
         run.collect()
         window, _ = failures.with_open(run.ledger, failures.Disturbances(), run.plan)
@@ -186,7 +192,10 @@ class Course:
         return window
 
     def _begin(self) -> int:
-        """Wait for the next whole second, from which the list, the table and the chart count, and return it."""
+        """Wait for the next whole second, and return it as the test's time zero.
+
+        The times in ``--dkv-events``, in the table of events and in the chart all count from it.
+        """
         began_s = math.ceil(CLOCK.now_s())
         sleep(began_s - CLOCK.now_s())
         self._run.ledger.timeline.begin_at(began_s)
@@ -201,10 +210,10 @@ class Course:
         sleep(max(0, until_s - CLOCK.now_s()))
 
     def _events_at(self, rate_per_s: float, lowerings: int, *, is_repeat: bool = False) -> None:
-        """Run the events at ``rate_per_s`` if the baseline (quiet) window shows that this rate can be sustained.
+        """Run the test's events at ``rate_per_s``, after a baseline period has shown that this rate can be sustained.
 
-        Otherwise repeat the baseline once. If that fails too, lower the rate at most ``lowerings`` times, and then give
-        up.
+        If the rate is not sustained, repeat the baseline period once. If that fails too, try a lower rate. Give up
+        after the rate was lowered ``lowerings`` times.
         """
         run = self._run
         began_s = self._begin()

@@ -48,10 +48,10 @@ Each time, it reads the testbed's whole record of commands.
 """
 FOLD_PAUSE_S = 0.002
 FOLD_SHARE = 0.25
-"""How much time the summarising ("folding") of logged requests may take, relative to Locust's users.
+"""The time spent on summarising ("folding") logged requests, as a fraction of the time that Locust's users take.
 
-Folding yields to the users, and then works for this fraction of the time that they took. So it delays no request for
-long, and still keeps up in a busy process.
+The folding greenlet lets the users run, measures how long they took, and then works for this fraction of that time. So
+it delays no request for long, and still keeps up in a busy process.
 """
 
 
@@ -67,17 +67,21 @@ class EventRun:
         self._ledger = ledger
         self._window_s = window_s
         self.windows: list[EventWindow] = []
-        """The quiet window and those of the listed events, as last reported."""
+        """The time windows of the test, as last reported by the process that runs the events.
+
+        The first is the baseline (quiet) window, and the others belong to the events of ``--dkv-events``.
+        """
         self.error = ""
-        """Why the listed events broke off, if they did."""
+        """The error that aborted the events of ``--dkv-events``, or "" if there was none."""
         self.judged: recorded_clients.Judged | None = None
         """The recorded clients' history and its verdict; final after ``finish``."""
         self._began_s = CLOCK.now_s()
         self._ended_s = 0.0
         self._earlier = {*self._acts(), *cluster.crashes()}
-        """The testbed commands and crashes that were already recorded before the test, and that are therefore ignored.
+        """The testbed commands and crashes that were already on record when the test began. The test ignores them.
 
-        Their timestamps cannot be trusted to show that, because of reboots and changes of the clock.
+        They cannot be recognised by their timestamps, because the machine may have rebooted or its clock may have
+        changed.
         """
         self._crashes: dict[Crash, Crash] = {}
         """Maps each crash with its wall-clock time to the same crash with its time on the test's clock."""
@@ -92,11 +96,11 @@ class EventRun:
         self._is_recording = False
 
     def watch_traffic(self, tasks: Group) -> None:
-        """Start checking whether the application sends requests to this cluster. Call it before ``prepare`` and the
-        load.
+        """Start checking whether the application under load sends any requests to this cluster.
 
-        A node cannot distinguish the application's requests from those of the clients that record a history. So those
-        clients start only once application traffic has been seen, or when ``record`` is called.
+        Call it before ``prepare`` and before the load begins. The test's own clients for the linearizability check
+        would disturb this check, because a node cannot distinguish their requests from the application's. So they start
+        only once application traffic has been seen, or when ``record`` is called.
         """
         traffic = self._traffic = Traffic(self._cluster.served())
 
@@ -123,7 +127,10 @@ class EventRun:
             self._recorded.begin()
 
     def prepare(self, events: Sequence[Event], system: str) -> None:
-        """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
+        """Start two child processes: one runs the events, and one records a history for the linearizability check.
+
+        Both run until ``finish`` is called. Raises HarnessError.
+        """
         run_dir = self._cluster.owned()
         self.windows = planned_windows(events, CLOCK.now_s())
         self.judged = recorded_clients.unjudged("Locust ended before they were judged")
@@ -137,7 +144,10 @@ class EventRun:
             self.record()
 
     def run_in_process(self, order: Order, say: Callable[..., None]) -> None:
-        """Have the events carried out, and return when the load may stop."""
+        """Send ``order`` to the child process that runs the events, and block until the load is no longer needed.
+
+        Progress messages are printed with ``say``.
+        """
         process = self._process
         over = gevent.event.Event()
         assert process is not None, "the events were not prepared"
@@ -167,7 +177,10 @@ class EventRun:
         over.wait()
 
     def stop_clock(self) -> None:
-        """Mark the end of the measurement: no window extends past the first call, and no further event comes."""
+        """Mark the end of the measurement. No further event starts, and no event's window extends past this time.
+
+        Only the first call has an effect.
+        """
         if not self._ended_s:
             self._ended_s = CLOCK.now_s()
             if self._process is not None and self._listener is not None:
@@ -218,7 +231,10 @@ class EventRun:
         return Happened(windows, self.disturbances(ended_s), history, unused_cluster=unused)
 
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
-        """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""
+        """Return the commands and settings of the events in ``rows``, for the saved results, or None if there are none.
+
+        Events that were caused manually are included.
+        """
         commands = tuple(row.command for row in rows[1:])
         has_kernel, has_fuse = self._cluster.means
         return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
@@ -229,7 +245,11 @@ class EventRun:
         return self._running_table.rows(self._windows(self._ended_s or now_s, self.windows), now_s)
 
     def keep_folding(self, collect: Callable[[], None]) -> None:
-        """Fold the requests once there are many, until killed. ``collect`` brings the open requests up to date."""
+        """Until killed, periodically replace old logged requests with summaries ("fold" them) to save memory.
+
+        That starts only once the log is large. ``collect`` is called before each pass, to update the list of unanswered
+        requests.
+        """
         ledger = self._ledger
         while True:
             gevent.sleep(FOLD_PERIOD_S)

@@ -16,9 +16,10 @@ JUDGED_S_MIN = 2.0
 In a shorter period, the time for opening connections would dominate the result.
 """
 LEAD_S_MAX = 2.0
-"""The maximum time by which an event's window opens before the event.
+"""The maximum time by which an event's measurement window starts before the event itself.
 
-This leaves half of a window of the usual length to the previous event.
+That time is taken from the previous event's window. With the default window length, the previous event keeps at least
+half of its window.
 """
 
 
@@ -34,5 +35,9 @@ def is_strained(requests: Sequence[Request], generator_share: float, idle_latenc
 
 
 def lead_s(requests: Sequence[Request]) -> float:
-    """Return how long before an event its window must open, to have the requests that are under way when it hits."""
+    """Return how long before an event its measurement window must start.
+
+    The window must include the requests that are in flight when the event occurs. So the result is based on the slowest
+    successful request in ``requests``.
+    """
     return min(LEAD_S_MAX, max([LEAD_S, *(each.took_s - each.held_s for each in requests if not each.code)]))

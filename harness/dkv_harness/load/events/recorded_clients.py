@@ -51,8 +51,10 @@ TIMEOUTS_S = (5.0, 5.0, 0.3)
 """The clients' timeouts. As in ``chaos``, every third client gives up long before an election is over."""
 UNREAD_S = 15.0
 VERDICT_S = 120.0
-"""The final reads give up when none has succeeded for UNREAD_S. The process is killed after VERDICT_S without
-progress. Their total time has no limit of its own, since the number of keys grows with the length of the test.
+"""Timeouts for the final pass that reads every key once more after the test.
+
+The pass gives up when no read has succeeded for UNREAD_S. The clients' process is killed after VERDICT_S without
+progress. There is no limit on the total time, since the number of keys grows with the length of the test.
 """
 PROGRESS_S = 0.5
 """The shortest interval between two reports of progress."""
@@ -61,9 +63,10 @@ NOTICE_S = 30.0
 
 
 class Judged(msgspec.Struct):
-    """The verdict on the recorded clients. If it is a violation, ``events`` is the history of its batch of keys.
+    """The result of checking the recorded clients' history for linearizability.
 
-    The times of the events count from ``began_s``.
+    The history is checked in batches of keys. If a violation was found, ``events`` has the history of the batch that
+    contains it. The times in ``events`` count from ``began_s``.
     """
 
     check: Check
@@ -130,7 +133,10 @@ def unjudged(why: str) -> Judged:
 
 
 def keep(path: Path, judged: Judged, system: str, acts: Sequence[Act]) -> Path:
-    """Write a history that is not linearizable as ``chaos`` does, and return its page. Raises OSError and Refused."""
+    """Save a non-linearizable history in the format of ``dkv-harness chaos``, and return the path of its HTML report.
+
+    Raises OSError and Refused.
+    """
     path.mkdir(parents=True, exist_ok=True)
     history_files.write(path / files.HISTORY, Header(workload=WORKLOAD, system=system), judged.events)
     (path / files.MANIFEST).write_bytes(msgspec.json.encode({"again": f"dkv-harness check {shlex.quote(str(path))}"}))
@@ -198,7 +204,8 @@ class _FinalReads:
     async def add_to(self, events: list[Event]) -> None:
         """Read each key that occurs in ``events``, and append those reads to ``events``.
 
-        If earlier reads were given up, nothing is read any more, and the keys are only added to ``unread``.
+        If a previous call has given up because its reads kept failing, this call reads nothing. It only adds the number
+        of keys to ``unread``.
         """
         keys = [*{event.key: None for event in events if event.key}]
         if not self.unread:
@@ -228,7 +235,10 @@ class _FinalReads:
 
 
 async def _judge(history: BatchedHistory, final_reads: _FinalReads) -> tuple[Check, list[Event]]:
-    """Return the verdict on the whole history. For a violation, also return the events of its batch."""
+    """Check the history for linearizability, one batch of keys at a time, and return the result and a list of events.
+
+    The list is the history of the batch with a violation, and is empty if no violation was found.
+    """
     undecided: Check | None = None
     writes = 0
     for events in history.batches():

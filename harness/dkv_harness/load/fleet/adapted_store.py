@@ -1,7 +1,8 @@
-"""``AdaptedStore`` runs a fleet on another system, through the leases and the watch of its adapter.
+"""``AdaptedStore`` runs the ``FleetUser`` load on a system other than dkv, using its adapter's leases and watches.
 
-It adds only what a program on that system would: it renews leases, resends a write, and resumes a watch that has ended.
-A watch never leaves a silent node, because the test would then measure this module's failover, and not the system's.
+It adds only the logic that any application on that system would have: it renews leases, resends writes, and reopens a
+watch that has ended. It does not move a watch away from an unresponsive node. If it did, the test would measure this
+module's failover instead of the system's.
 """
 
 from __future__ import annotations
@@ -145,7 +146,10 @@ class AdaptedStore(Store):
 
 
 class _Lease:
-    """A lease, which counts as valid for its TTL from when its last successful renewal was sent."""
+    """A lease in the system under test.
+
+    It counts as valid until one TTL after its last successful renewal was sent.
+    """
 
     def __init__(self, client: AdaptedClient, ttl_s: int) -> None:
         self._client = client

@@ -26,15 +26,21 @@ from dkv_harness.load.counters.guarantees import (
 from dkv_harness.load.fleet.shape import Series
 
 CLOCK_ERROR_S = 0.25
-"""A change that was due within this time after a watch opened is not judged: the writer may be on another machine."""
+"""A tolerance for the clock difference between a watching instance and the writer, which may be on another machine.
+
+A watch is not required to deliver the changes that were scheduled within this time after it opened.
+"""
 EARLY_S = 0.02
 """An expiry is early if it comes more than this before the TTL. Stores round times, and clocks differ in speed."""
 DEAD_KEYS_MAX = 1_000
-"""The most dead instances whose expiry is awaited. A store that never expires keys must not fill the memory."""
+"""The maximum number of dead instances' keys that are tracked while they wait to expire.
+
+Without a limit, a store that never expires keys would make the test run out of memory.
+"""
 
 
 class Report(NamedTuple):
-    """One request for Locust's tables. ``code`` is "" for a success."""
+    """One observation, to be counted as a request in Locust's statistics. ``code`` is "" for a success."""
 
     name: str
     took_s: float
@@ -42,10 +48,11 @@ class Report(NamedTuple):
 
 
 class Changes:
-    """Checks that a watch, which was open at ``opened_s``, delivers each later change of a series once and in order.
+    """Checks that a watch delivers each change of a numbered series exactly once and in order.
 
-    The writer sends a change again until it is acknowledged, and only then the next. So a gap in a key's numbers is a
-    missed change, while an old number under a new revision is merely a write that was applied twice.
+    Only the changes after ``opened_s``, when the watch was open, are checked. The writer resends each change until it
+    is acknowledged, and only then sends the next. So a gap in a key's change numbers means that the watch missed a
+    change. An old number with a new revision is harmless: that write was just applied twice.
     """
 
     def __init__(self, series: Series, opened_s: float) -> None:
@@ -60,8 +67,9 @@ class Changes:
         It is empty until the first change arrives, whose value shows the writer's schedule.
         """
         self._reported = -1
-        """The highest change number that has already been reported, as delivered or as missed, or that needs
-        no report.
+        """The change number up to which no further report is needed.
+
+        Each change up to it was already reported as delivered or missed, or came too early to be checked.
         """
 
     def heard(self, key: str, revision: int, number: int, due_s: float, now_s: float) -> list[Report]:
@@ -91,7 +99,10 @@ class Changes:
         return reports
 
     def overdue(self, now_s: float, limit_s: float) -> list[Report]:
-        """Return a failure for each ``limit_s`` in which the next change has not arrived."""
+        """Return a failure if the next change is more than ``limit_s`` overdue, and otherwise an empty list.
+
+        While that change stays missing, another failure is returned after each further ``limit_s``.
+        """
         if now_s - max(self.waiting_since_s, self._overdue_at_s) <= limit_s:
             return []
         self._overdue_at_s = now_s
@@ -99,9 +110,10 @@ class Changes:
 
 
 class Presence:
-    """Detects whether a running instance loses its registration key, which it began to register at ``began_s``.
+    """Detects whether a running service instance loses its registration key.
 
-    A loss shows in two ways, in either order: the watch delivers the key's removal, and the client sets the key again.
+    ``began_s`` is when the instance began to register. A loss has two signs, which may come in either order: the watch
+    delivers the key's removal, and the client sets the key again.
     """
 
     def __init__(self, began_s: float) -> None:
@@ -109,7 +121,10 @@ class Presence:
         self._revision = 0
 
     def registered(self, revision: int, now_s: float) -> list[Report]:
-        """Note the revision at which the client has last set the key. It is 0 while the client knows none."""
+        """Record the revision at which the client last set the registration key, and return the resulting reports.
+
+        ``revision`` is 0 if the client does not know one yet.
+        """
         if revision <= self._revision:
             return []
         reports = self.removed(revision, now_s)
@@ -178,7 +193,7 @@ class Leadership:
 
 
 class Expiries:
-    """Follows the keys of dead instances, each of which was written once with the TTL ``ttl_s``."""
+    """Checks that the keys of dead instances expire on time. Each key is written once, with the TTL ``ttl_s``."""
 
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
@@ -187,7 +202,7 @@ class Expiries:
         """Those of ``_sent_s`` that were certainly written, and whose removal the watch must deliver."""
 
     def sent(self, key: str, now_s: float) -> None:
-        """Note a key just before it is sent. Its TTL cannot begin earlier."""
+        """Record the time just before the write of ``key`` is sent. The key's TTL cannot start earlier than that."""
         self._sent_s[key] = now_s
         if len(self._sent_s) > DEAD_KEYS_MAX:
             oldest = next(iter(self._sent_s))

@@ -35,7 +35,7 @@ CHECK_S = 0.25
 
 
 class Orders(NamedTuple):
-    """What the process that leads a test decides for all processes."""
+    """The settings of a ``FleetUser`` test that the coordinating Locust process decides and all processes follow."""
 
     test: str
     """The test's id, which is a part of all keys."""
@@ -45,7 +45,10 @@ class Orders(NamedTuple):
     It is "" while no worker has any instances, and None in a test without workers.
     """
     stopped_s: float = math.inf
-    """When the writers stopped. A master's workers run on for a while, and must expect no further change."""
+    """The time at which the fleets' writers stopped changing keys.
+
+    Locust workers keep running for a while after that, and their instances must not expect further changes.
+    """
 
 
 class Fleets:
@@ -70,7 +73,10 @@ class Fleets:
         """After ``freeze_waits``: by how much each dead instance's key that was still there had outlived its TTL."""
 
     def start_writer(self, user: Any, tasks: Group) -> None:
-        """Start the writer of a user class. It goes straight to the nodes, since it is no part of the application."""
+        """Start the writer that changes the keys which the instances of the class ``user`` watch.
+
+        The writer connects directly to the nodes, because it is not part of the simulated application.
+        """
         writer = Writer(self._shape_of(user), lambda: self._new_store(self._cluster.addresses), self._report)
         self._writers.append(writer)
         writer.start(tasks)
@@ -89,10 +95,10 @@ class Fleets:
         instance.stop()
 
     def keep_checking(self) -> None:
-        """Run periodic checks until killed.
+        """Check all instances periodically, until killed.
 
-        They report what no watch event would show, such as overdue changes, and replace stopped instances that competed
-        for a lock.
+        The checks report problems that produce no watch event, such as an overdue change. If an instance that competed
+        for a lock has stopped, they also let another instance compete in its place.
         """
         while True:
             sleep(CHECK_S)
@@ -112,7 +118,9 @@ class Fleets:
         return [Wait(since_s, until_s - since_s, METHOD, name) for name, since_s in self._since() if since_s < until_s]
 
     def freeze_waits(self) -> None:
-        """Keep the present ``waits``, before Locust stops the instances."""
+        """Save the current result of ``waits``, which returns it from then on. Call it before Locust stops the
+        instances.
+        """
         self._last_waits = self.waits()
         self.outlived_s = [each for writer in self._writers for each in writer.expiries.outlived_s(CLOCK.now_s())]
 

@@ -53,7 +53,7 @@ class Instance:
         self.store.close()
 
     def check(self, now_s: float) -> None:
-        """Report the changes that are overdue at ``now_s``, and a key that the client has set again."""
+        """Report the watched changes that are overdue at ``now_s``, and any new registration of this instance's key."""
         for changes in self._changes:
             self._report(changes.overdue(now_s, self._shape.overdue_s))
         self._report(self._presence.registered(self._revision(), CLOCK.now_s()))

@@ -54,7 +54,10 @@ class Shape:
 
     @property
     def lock(self) -> str:
-        """The lock's name. No key begins with it, since etcd keeps a lock's waiters under that prefix."""
+        """The name of the fleet's leader lock.
+
+        No other key of the fleet may start with this name, because etcd stores the lock's waiters under that prefix.
+        """
         return f"{self.root}leader"
 
     @property
@@ -65,11 +68,14 @@ class Shape:
 
     @property
     def description(self) -> str:
-        """All settings, by which ``compare`` tells whether two fleets are alike."""
+        """All settings as one string. ``dkv-harness compare`` uses it to check that two tests ran the same fleet."""
         return ", ".join(f"{field.name} {getattr(self, field.name):.10g}" for field in fields(self)[1:])
 
     def value_of(self, number: int, due_s: float) -> str:
-        """Return a change's value. It carries all that an instance needs to judge the change, in any process."""
+        """Return the value to write for change ``number``, which is scheduled for ``due_s``.
+
+        The value contains both numbers, so that an instance in any process can check the change's order and delay.
+        """
         return f"{number} {due_s:.6f} ".ljust(self.value_bytes, "v")
 
 

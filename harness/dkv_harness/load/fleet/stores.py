@@ -37,7 +37,11 @@ class Store(ABC):
 
     @abstractmethod
     def follow(self, prefix: str, on_open: Callable[[], None], on_change: OnChange) -> None:
-        """Pass on each change that is sent after ``on_open``, also across failures of nodes, until killed."""
+        """Watch ``prefix`` until killed, and keep the watch going when nodes fail.
+
+        ``on_open`` is called once the watch is open. ``on_change`` is called for each change that is written after
+        that.
+        """
 
     @abstractmethod
     def registered(self, key: str, value: str, ttl_s: float) -> AbstractContextManager[Callable[[], int]]:

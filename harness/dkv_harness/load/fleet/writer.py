@@ -38,7 +38,9 @@ class Writer:
         self._report = report
         self.expiries = Expiries(shape.ttl_s)
         self._due_s: dict[str, float] = {}
-        """For each series: when the first change that is not yet acknowledged was due, or will be."""
+        """Maps each series of changes to the scheduled time of its first unacknowledged change. That time may be in the
+        future.
+        """
 
     def start(self, tasks: Group) -> None:
         """Spawn the writer's jobs in the greenlet group ``tasks``. They run until they are killed."""

@@ -33,9 +33,9 @@ NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser"
 COMMAND_S = 1
 """About how long an event's command takes."""
 EVENT_REQUESTS_MAX = 200_000
-"""The number of logged requests from which a test summarises them into its table of events while it runs.
+"""Once this many requests are logged, a running test starts to summarise them for its table of events.
 
-Evaluating this many requests at once takes 80 MB.
+That bounds the memory: evaluating this many requests at once takes 80 MB.
 """
 TIMEOUT_S = 5.0
 WORKER_AWAIT_S_MAX = 45.0
@@ -92,10 +92,11 @@ class _GivenKeys(argparse.Action):
 
 
 def are_keys_given(options: argparse.Namespace) -> bool:
-    """Whether the user has chosen the number of keys.
+    """Whether the user has explicitly chosen the number of keys (``--dkv-keys``).
 
-    A script or Locust's web UI sets the number without the argument parser, so there any value but the default counts
-    as chosen. ``measure`` clears ``dkv_keys_given`` for a number that it has chosen itself.
+    The argument parser records that in ``dkv_keys_given``. A script or Locust's web UI bypasses the parser, so there
+    any value other than the default counts as chosen. When ``dkv-harness measure`` picks the number itself, it sets
+    ``dkv_keys_given`` to false.
     """
     return bool(getattr(options, "dkv_keys_given", options.dkv_keys != KEYS))
 
@@ -103,7 +104,7 @@ def are_keys_given(options: argparse.Namespace) -> bool:
 def note_typed_keys(options: argparse.Namespace, typed: str) -> None:
     """Mark ``--dkv-keys`` as given if the text ``typed`` into Locust's web UI differs from the current value.
 
-    Any edit counts, even ``10k`` in place of the equal default.
+    The texts are compared, not the numbers. So typing ``10k`` counts as an edit even if the value was already 10000.
     """
     if typed != str(options.dkv_keys):
         options.dkv_keys_given = True
@@ -241,7 +242,10 @@ class Plan:
     events: tuple[Event, ...] = ()
     client: str = RAW
     read_share: float | None = None
-    """The share of gets in a mix of gets and sets, which replaces the users' tasks; None if they keep those."""
+    """The fraction of requests that are gets, the rest being sets.
+
+    If it is set, this mix replaces the users' own tasks. With None, the users keep their tasks.
+    """
     level: str = "linearizable"
     has_our_users: bool = True
     await_s: float = TIMEOUT_S
@@ -273,8 +277,9 @@ def plan_of(
 ) -> Plan:
     """Build a ``Plan`` from the flags. Raises ValueError if a flag is invalid, or if flags conflict.
 
-    ``can_pace`` says that some of the users are dkv's, which alone can keep a rate. ``listed`` replaces
-    ``--dkv-events`` at a worker, which may not have its files.
+    ``can_pace`` says that some user class is a ``KvUser``, the only kind that can send at a given rate. A worker passes
+    the events as text in ``listed``, which overrides ``--dkv-events``. That flag may name files that exist only on the
+    master's machine.
     """
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:

@@ -16,7 +16,11 @@ from dkv_harness.runtime import masking
 
 
 def hide(options: Namespace) -> None:
-    """Hide the values of options that have ``is_secret`` or a secret's name, and the credentials in all others."""
+    """Register the secrets among ``options``, so that they are masked in all output.
+
+    The whole value is masked if its option has ``is_secret`` or a name that suggests a secret. In other values, only
+    embedded credentials are masked.
+    """
     for name, value in vars(options).items():
         argument = _arguments().get(name)
         names = [name, *getattr(argument, "option_strings", ()), getattr(argument, "env_var", None) or ""]
@@ -35,5 +39,7 @@ def _may_be_secret(value: object, default: object) -> bool:
 
 @cache
 def _arguments() -> dict[str, Any]:
-    """Return the arguments of Locust's parser, with those that the locustfile has added, by their options' names."""
+    """Map each option name to its argparse action in Locust's parser, including the options that the
+    locustfile added.
+    """
     return {action.dest: action for action in parts.arguments_of(get_parser())}

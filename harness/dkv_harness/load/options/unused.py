@@ -13,10 +13,10 @@ _SETTING = re.compile(r"^[ \t-]*dkv-(events|require)[ \t=:]+(.*?)(?:[ \t]+;(.*?)
 
 
 def in_configuration(file: str, text: str, options: Namespace) -> Iterator[str]:
-    """Yield a warning for each part of the events or the requirement in a ``locust.conf`` that Locust has skipped.
+    """Yield a warning if Locust silently ignores a part of ``dkv-events`` or ``dkv-require`` in a ``locust.conf``.
 
-    Locust reads only a setting's last line, and treats what follows " ;" as a comment. Raises ValueError if such a
-    comment is itself a list of events or a requirement.
+    Locust reads only the last line that sets an option, and treats everything after " ;" as a comment. Raises
+    ValueError if such a comment is itself a valid list of events or a valid requirement.
     """
     settings = _SETTING.findall(text)
     for name, value, comment in settings:

@@ -109,10 +109,10 @@ def follow_ramp(environment: Environment, options: Namespace) -> None:
 
 
 def fit_users(environment: Environment, system: str, operations: Sequence[str]) -> None:
-    """Remove the tasks that a system other than dkv cannot run, because they need more than its ``operations``.
+    """Remove the user tasks that the system under test cannot run, because its ``operations`` lack one that they need.
 
-    Raises ValueError for a user class that cannot run at all. A worker does not raise, since it also has classes that
-    this test does not use.
+    This applies only to systems other than dkv. Raises ValueError for a user class that cannot run at all. A Locust
+    worker does not raise, because it also has classes that this test does not use.
     """
     lacking = {"scan", "txn", "watch", "delete"} - set(operations)
     for user in environment.user_classes:
@@ -128,10 +128,12 @@ def fit_users(environment: Environment, system: str, operations: Sequence[str]) 
 
 
 def drop_unnamed_users(environment: Environment, options: Namespace) -> None:
-    """Remove user classes that set ``only_by_name_or_file``, unless they or their locustfiles are named.
+    """Remove the opt-in user classes (``only_by_name_or_file``) that the command line did not select.
 
-    They are kept if no other class would be left. Giving them a weight of 0 would not do: Locust discards such a class
-    before it learns which classes its web UI or its master has chosen.
+    A class is selected by naming it or its locustfile. The classes are kept if no other class would be left.
+
+    Giving them a weight of 0 would not work. Locust discards a class with weight 0 early, so that neither the web UI
+    nor the master could select it later.
     """
     if getattr(options, "user_classes", None):
         return
@@ -148,9 +150,10 @@ def drop_unnamed_users(environment: Environment, options: Namespace) -> None:
 
 
 def drop_idle_users(environment: Environment, options: Namespace) -> None:
-    """Remove the user classes that the tags leave without a task: Locust would start them, and they would fail.
+    """Remove the user classes that have no task left after Locust's tag filters. Such users would fail when started.
 
-    Raises ValueError if no class is left and dkv's users were among them. For other users Locust has its own message.
+    Raises ValueError if that removes every class and one of them was dkv's. If none was dkv's, Locust prints its own
+    error.
     """
     wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
     if not wanted and not unwanted:

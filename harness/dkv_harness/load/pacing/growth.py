@@ -1,7 +1,7 @@
-"""Decides how many users an open loop may add when requests are due and no user is idle. Pure.
+"""Decides how many users a fixed-rate test may add when requests are due and no user is idle. Pure.
 
-More users help if the cluster is slow. If the generator is short of time they do harm: starting one costs as much as
-several requests, which makes the generator later still, and calls for yet more users.
+More users help if the cluster is slow. They do harm if the load generator lacks CPU time, because starting a user costs
+as much as several requests. The generator then falls further behind, which calls for yet more users.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ Starting more would take all of the load generator's time until the next tick.
 """
 BUSY_SHARE = 0.6
 PERIOD_S = 0.1
-"""The generator is *busy* if it ran or waited for a core for over BUSY_SHARE of the last period."""
+"""Thresholds for counting the load generator as *busy*.
+
+It is busy if it spent more than the fraction BUSY_SHARE of the last PERIOD_S running or waiting for a CPU core.
+"""
 BUSY_ADDS_EVERY_S = 0.02
 """A busy generator still adds a user this often, in case the cluster is slow too."""
 ANSWERS_PER_S_MIN = 600
-"""Below this many answers per second, a busy load generator still adds one user in each tick.
+"""Below this many answers per second, even a busy load generator adds one user in each tick of the pacer.
 
-So few answers take about a tenth of a core, so the generator must be busy because of other programs or the starting of
-users. Without the added users, a slow cluster would get less than the requested rate.
+Handling so few answers takes only about a tenth of a core. So the generator must be busy for another reason: other
+programs, or the starting of users. If it added no users, a slow cluster would get less than the requested rate.
 """
 DIAL_GAP_S_MIN = 0.005
 DIAL_GAP_S_MAX = 0.5
@@ -84,10 +87,12 @@ class Growth:
 class DiallingGrowth(Growth):
     """Limits how fast users are added if they make TLS handshakes within their requests, as dkv's Python client does.
 
-    One handshake costs as much as tens of requests. If each request that is due in a stall got a new user, the load
-    generator would begin more handshakes than it can finish, and would measure their queue as the stall. So it adds one
-    user at a time, and only if it has had idle time since it added the last one. Other due requests wait for a user
-    that is connected, and their latencies include that wait.
+    One handshake costs as much as tens of requests. Suppose that during a stall of the cluster every due request got a
+    new user. The load generator would start more handshakes than it can finish, and would report its own backlog as
+    part of the stall.
+
+    So users are added one at a time, and only if the generator has been idle since it added the previous one. The other
+    due requests wait for a connected user, and their latencies include that wait.
     """
 
     def __init__(self, awake_s: Callable[[], float], now_s: float) -> None:

@@ -1,8 +1,10 @@
 """The logic of ``--dkv-find-limit``, which searches for the highest rate that meets the requirement. Pure.
 
 Each step offers one rate for a while, and "holds" if the requirement is met. The rate doubles until a step fails. Then
-the search bisects between the highest rate that held and the lowest that failed. A step that misses narrowly or
-briefly is repeated once, because a false miss would keep the whole search below it.
+the search bisects between the highest rate that held and the lowest that failed.
+
+A step that fails only narrowly or briefly is repeated once. Otherwise one accidental failure would confine the rest of
+the search to lower rates.
 """
 
 from __future__ import annotations
@@ -34,7 +36,10 @@ from dkv_harness.results.record import Limit, SearchStep
 
 FIRST_PER_S = 500
 USUAL_FAILURES = "failures<0.1%"
-"""The default requirement on failures in each step. It applies to the requests that no ``failures`` term covers."""
+"""The default limit on failed requests in each step of ``--dkv-find-limit``.
+
+It applies to the requests for which ``--dkv-require`` sets no ``failures`` limit.
+"""
 USUAL_REQUIREMENT = f"p99<100ms,{USUAL_FAILURES}"
 GAP = LIMIT_GAP
 FAILED_MAX = 5
@@ -48,12 +53,17 @@ The share of failures is checked separately.
 """
 PARTS = 5
 PEAK_SHARE_MIN = 0.9
-"""A failed step is not repeated if its throughput stayed below this share of the rate in each of its PARTS.
+"""The threshold below which a failed step of the search has failed clearly, and is therefore not repeated.
 
-Latency cannot show that a failure was clear, since near the limit the backlog from a short pause lasts for seconds.
+A step is divided into PARTS equal periods. The failure is clear if the throughput stayed below this fraction of the
+offered rate in every period. Latency is no use for this decision: near the limit, even a short pause causes a backlog
+that lasts for seconds.
 """
 KEPT_UP_SHARE_MIN = 0.7
-"""A cluster that answers less than this share of the lowest rate is overloaded, whatever latency is required."""
+"""The minimum fraction of the offered requests that the cluster must answer at the search's lowest rate.
+
+Below it, the cluster counts as overloaded, regardless of the required latency.
+"""
 UNCLEAR = Diagnosis()
 
 
@@ -77,9 +87,10 @@ class Step(NamedTuple):
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: float = 0.0) -> Step:
-    """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result.
+    """Check one step of the search against the limits of ``--dkv-require`` (``terms``).
 
-    ``peak_per_s`` is the rate of the successes in the best of its PARTS.
+    Throughput limits such as ``rate>2000`` are skipped, because they apply only to the search's final result. The step
+    is divided into PARTS equal periods, and ``peak_per_s`` is the highest throughput in any of them.
     """
     of_step = [term for term in terms if term.measure != RATE]
     findings = judge(of_step, window.latencies, window.seconds, nodes=window.nodes)
@@ -102,7 +113,11 @@ def _is_behind(rate_per_s: int, window: Window) -> bool:
 
 
 def pause_s(windows: Sequence[Window], timeout_s: float) -> float:
-    """Return how long to pause after a step's last answer. The cluster may still work on requests that failed."""
+    """Return how long to pause after a step of the search has received its last answer.
+
+    The pause is ``timeout_s`` if requests have failed, because the cluster may still be working on them. Otherwise it
+    is 0.
+    """
     return timeout_s if any(code != UNANSWERED for each in windows for _, code in each.latencies.failures) else 0.0
 
 
@@ -122,7 +137,7 @@ def best(steps: Sequence[Step]) -> Step | None:
 
 
 def lowest_missed(steps: Sequence[Step]) -> Step | None:
-    """Return the step with the lowest rate that missed, which shows what sets the limit."""
+    """Return the failed step with the lowest rate, or None. That step shows what limits the throughput."""
     return min((step for step in counted_steps(steps) if step.missed), key=lambda step: step.rate_per_s, default=None)
 
 
@@ -167,7 +182,10 @@ def row(step: Step) -> str:
 
 
 def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis) -> Limit:
-    """Return the search as the result record has it. ``diagnosis`` is that of ``lowest_missed``."""
+    """Return the search's outcome in the format of the test's saved result.
+
+    ``diagnosis`` explains the latency of the failed step with the lowest rate.
+    """
     held = best(steps)
     return Limit(
         rate_per_s=held.rate_per_s if held else 0,

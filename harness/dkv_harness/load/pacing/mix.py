@@ -6,15 +6,20 @@ import math
 from collections.abc import Iterable, Mapping
 
 OWED_MAX = 100.0
-"""The most requests by which a class may be behind or ahead of its share. Any more is forgotten, so that a stall does
-not skew the mix long afterwards.
+"""The maximum number of requests by which a user class is counted as behind or ahead of its share of the load.
+
+The cap keeps a stall from distorting the mix of requests long afterwards.
 """
 
 
 def by_weight(users: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, float]:
-    """Divide the users of the classes in ``weights`` exactly by those weights. Other classes keep their numbers.
+    """Return each user class's number of users as an exact, possibly fractional, number.
 
-    Locust rounds to whole users, and starts only one by default. The pacer adds the users that a share needs.
+    The users of the classes in ``weights`` are redistributed in proportion to those weights. Other classes keep their
+    numbers from ``users``.
+
+    Locust's own numbers would distort the mix, because it rounds to whole users and starts only one by default. The
+    pacer later starts any users that a class needs for its share.
     """
     divided = max(1, sum(users.get(name, 0) for name in weights))
     total = sum(weights.values())

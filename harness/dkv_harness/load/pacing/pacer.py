@@ -42,14 +42,16 @@ LAST = -2
 COARSE_TICK_S = 0.001
 """The resolution of gevent's own timers, which are used where the system has no finer one."""
 HANDSHAKES_EVERY_S = 0.02
-"""The minimum interval between two users' TLS handshakes while requests are being sent. One user's handshakes take
-this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
+"""The minimum interval between the TLS handshakes of two users while the load is running.
+
+One user's handshakes cost this process a few milliseconds. Many at once would delay the handling of all replies, and
+the pacer would react by adding still more users.
 """
 HANDSHAKES_PAUSE_S_MAX = 0.2
-"""The maximum pause after one user's TLS handshakes, before the next user may make its own.
+"""The maximum pause between one user's TLS handshakes and the next user's.
 
-The pause is three times as long as the process ran or waited for a core during the handshakes, so that a slow machine
-has time left for its requests. Time spent waiting for a distant node does not lengthen the pause.
+The pause is three times the CPU time of the handshakes, including any wait for a core. That leaves a slow machine time
+for its requests. Network waits, as for a distant node, do not lengthen the pause.
 """
 HANDSHAKING_USERS_MAX = 32
 """The most users that connect at once. Hundreds would wait for each other's handshakes until they time out."""
@@ -92,10 +94,10 @@ class Pacer:
         ``wait_until_due``.
         """
         self._paced_classes: set[str] = set()
-        """The user classes of which at least one user has called ``wait_until_due``.
+        """The user classes of which at least one user has called ``wait_until_due``, and so follows the pacer.
 
-        Any other class gets only one added user. Its users may send at their own pace, so more of them would change the
-        load.
+        The pacer adds at most one user of any other class. Such users may send at their own pace, so adding more would
+        change the load.
         """
         self._provided: Mapping[str, float] = {}
         self._connecting = 0
@@ -109,7 +111,9 @@ class Pacer:
         self._is_rate_over = self._is_stopped = False
 
     def is_ready(self) -> bool:
-        """Return whether the initial users are running and connected, so that measuring can begin. It stays true."""
+        """Whether the initial users are running and connected, so that measuring can begin. Once true, it
+        stays true.
+        """
         runner = runner_of(self._environment)
         self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
         return self._was_ready
@@ -211,7 +215,10 @@ class Pacer:
             self._timer.callback(timer.stop)
 
     def _resume(self) -> None:
-        """Start the schedule and the timer together, so that each tick comes just when a request is due."""
+        """Resume sending: start the request schedule and the tick timer at the same moment.
+
+        That way each tick comes just when a request is due.
+        """
         self._ticked_s = perf_counter()
         if self._schedule:
             self._schedule.resume(self._rate_per_s, self._ticked_s)
@@ -221,7 +228,9 @@ class Pacer:
         gevent.get_hub().loop.run_callback(self._tick)
 
     def end_rate(self) -> None:
-        """Pause for good. The users stay, and may still get their answers."""
+        """Stop scheduling requests permanently. The users keep running, so that their open requests can still be
+        answered.
+        """
         self._is_rate_over = True
         self.set_rate(0, {})
 

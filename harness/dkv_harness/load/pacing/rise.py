@@ -1,7 +1,7 @@
 """Detects the initial ramp-up of a test's users, the only period that ``--reset-stats`` should discard. Pure.
 
-Locust resets its statistics whenever the number of users has changed, so a ramp-down would discard all that was
-measured at the peak.
+With that flag, Locust itself resets its statistics after every change in the number of users. A final ramp-down would
+then discard everything that was measured at the peak.
 """
 
 from __future__ import annotations

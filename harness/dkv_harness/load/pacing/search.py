@@ -1,7 +1,7 @@
-"""Runs the steps of ``--dkv-find-limit``, whose rates and verdicts come from ``limit``.
+"""Runs the steps of ``--dkv-find-limit``. The module ``limit`` chooses each step's rate and judges its result.
 
-Invariant: a step begins with its users connected, and with no request of an earlier step under way, unless waiting for
-that has timed out.
+Invariant: before a step begins, its users are connected and all requests of earlier steps have ended. The only
+exception is that the wait for this has timed out.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ SETTLE_S = 1.0
 
 
 class Search:
-    """One search. ``end_step`` ends the current window, and returns it with the requests that are still open."""
+    """One run of ``--dkv-find-limit``, the search for the highest rate that meets the requirement.
+
+    The callback ``end_step`` ends the current measurement window and returns it, including its unanswered requests.
+    """
 
     def __init__(self, run: Paced, rates: Rates, terms: Sequence[Term], end_step: Callable[[], Window]) -> None:
         self._run = run

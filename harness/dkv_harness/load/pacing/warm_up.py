@@ -1,7 +1,7 @@
-"""Prepares an open loop for measuring: it finds the latency, and starts the users that the rate needs at that latency.
+"""Warms up a fixed-rate test: it measures the latency, and starts as many users as the rate needs at that latency.
 
-By Little's law, 600 requests a second that take 200 ms keep 120 users busy. If those connected only on demand, requests
-would queue for them, and the test would measure that queue.
+By Little's law, 600 requests per second that take 200 ms each keep 120 users busy. If those users connected only on
+demand, requests would queue while they connect, and the test would measure that queue.
 """
 
 from __future__ import annotations
@@ -47,7 +47,9 @@ class Paced(Protocol):
 
 
 class WarmUp:
-    """The steps before a rate is measured. Each blocks, and leaves the load paused."""
+    """The warm-up actions that precede a measurement at a fixed rate. Each method blocks, and leaves the load
+    paused.
+    """
 
     def __init__(self, run: Paced, rates: Rates) -> None:
         self._run = run
@@ -71,8 +73,10 @@ class WarmUp:
         return max((wait.age_s for wait in ledger.open), default=0.0)
 
     def start_users(self, rate_per_s: float, latency_s: float) -> None:
-        """Start and connect enough users to keep this rate up to the latency at which the cluster counts as
-        backlogged.
+        """Start and connect enough users to sustain ``rate_per_s`` even if the latency rises.
+
+        ``latency_s`` is the latency at a low rate. The users suffice up to ``backlog_s(latency_s)``, the latency from
+        which the cluster counts as having a backlog.
         """
         self._start(rate_per_s * backlog_s(latency_s))
 

@@ -20,7 +20,7 @@ real width.
 BAR_MIN = 4
 """The minimum width of a bar in pixels, so that it is visible and the mouse can hover over it."""
 STEPS_MAX = 600
-"""The most steps in a line of the chart. In a longer test, each step covers several seconds."""
+"""The maximum number of data points in a line of the chart. In a longer test, each point covers several seconds."""
 GREEN = "var(--good)"
 RED = "var(--bad)"
 AMBER = "var(--warn)"

@@ -28,9 +28,9 @@ from dkv_harness.runtime.node_names import by_number
 HEIGHT = 14
 """The height of a lane, in pixels."""
 NODES_MAX = 9
-"""The most lanes of nodes in the main chart. If there are more nodes, several share the last lane."""
+"""The maximum number of node lanes (rows) in the main chart. If there are more nodes, several share the last lane."""
 NAME_MAX = 21
-"""The longest name of a lane: that of an IPv4 address with its port."""
+"""The maximum length of a lane's name in characters. It fits any IPv4 address with its port."""
 LABEL_MIN = 5
 """The minimum number of characters that must fit into a bar for the bar to get a label."""
 CLUSTER = "cluster"
@@ -107,7 +107,7 @@ def of_timeline(timeline: Timeline, nodes_max: int | None = NODES_MAX) -> list[L
 
 
 def _subject(condition: Condition) -> tuple[str, str]:
-    """Split a condition into the name of the node that it may refer to and the rest of its description."""
+    """Split a condition such as "n1 paused" into its subject, which may be a node's name, and the rest of its text."""
     if condition.node:
         return condition.node, str(condition.state)
     found = _SUBJECT.fullmatch(condition.label)
@@ -153,7 +153,10 @@ def draw(axis: Axis, top: int, lanes: Sequence[Lane]) -> Iterator[str]:
 
 
 def labels_of(axis: Axis, bars: Sequence[Bar]) -> Iterator[tuple[float, str]]:
-    """Yield the position and the text of each label. It lies in the widest part of its bar that no other bar covers."""
+    """Yield the x position and the text of each bar's label.
+
+    A label is placed in the widest part of its bar that no other bar covers.
+    """
     extents = [axis.extent(each.span) for each in bars]
     for number, (each, extent) in enumerate(zip(bars, extents, strict=True)):
         if _room(extent) < LABEL_MIN:
@@ -164,7 +167,7 @@ def labels_of(axis: Axis, bars: Sequence[Bar]) -> Iterator[tuple[float, str]]:
 
 
 def _room(extent: Extent) -> int:
-    """Count the characters that fit."""
+    """Return how many characters fit into the horizontal range ``extent``."""
     return int((extent[1] - extent[0]) / CHARACTER)
 
 

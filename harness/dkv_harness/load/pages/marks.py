@@ -27,7 +27,10 @@ LATEST_MAX = 48
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """An event's number and time. Its span lasts from the first request that it delayed until its recovery."""
+    """An event as the chart draws it, with its number and its time.
+
+    ``span`` lasts from the start of the first request that the event delayed until the cluster has recovered.
+    """
 
     number: int
     at_s: float
@@ -36,7 +39,9 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """The box of one event, or of several that are too close for a box each."""
+    """A numbered box in the chart. It marks one event, or several events that are too close together for separate
+    boxes.
+    """
 
     events: Sequence[Event]
     label: str
@@ -45,7 +50,10 @@ class Mark:
 
 
 def events_of(rows: Sequence[Cost]) -> list[Event]:
-    """Return the events that have begun, in the order of time. The table lists those given by hand last."""
+    """Return the events in the table ``rows`` that have begun, sorted by time.
+
+    They need sorting because the table lists manually caused events last.
+    """
     events = [_event(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
     return sorted(events, key=lambda event: event.at_s)
 

@@ -77,7 +77,7 @@ def picture(name: str, image: str) -> str:
 
 
 def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
-    """Render a coloured box with a heading, or "" if it has no lines and is not green."""
+    """Render a coloured box with a heading and ``lines``. Without lines, return "" unless the colour is GREEN."""
     if colour != GREEN and not lines:
         return ""
     body = f"<b>{escape(title)}</b>" + "".join(f"<div>{escape(line)}</div>" for line in lines)
@@ -85,7 +85,10 @@ def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
 
 
 def headline(latest: Headline | None, *, is_over: bool = False, fleet: str = "") -> str:
-    """Render the cluster's headline, or "" if there is none. After a test the cluster is no longer polled."""
+    """Render the cluster's latest status line, or "" if there is none.
+
+    ``is_over`` says that the test has ended. The cluster is then no longer polled, so the status may be out of date.
+    """
     if latest is None:
         return ""
     word, dot, facts = masked(latest.text).partition(" · ")
@@ -256,7 +259,10 @@ def _table(rows: Sequence[Cost], zero_s: float, mark: str) -> str:
 
 
 def with_section(document: str, markup: str, *styles: str) -> str:
-    """Put ``markup`` before Locust's own part of one of its pages, unless that page already has dkv's section."""
+    """Insert dkv's section (``markup``) into a Locust HTML page, above Locust's own content.
+
+    The page is returned unchanged if it already has that section.
+    """
     if not markup or MARK in document:
         return document
     head, root, tail = document.rpartition(ROOT if ROOT in document else "</body>")
@@ -265,9 +271,10 @@ def with_section(document: str, markup: str, *styles: str) -> str:
 
 
 def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> str:
-    """Return why a visitor may not post this form, or "". The page has no login, so a visitor may be anybody.
+    """Return the reason for rejecting a form posted to the web UI, or "" if the form is allowed.
 
-    ``given`` has the options of the command line, and ``here`` is the working directory.
+    The web UI has no login, so its visitors are not trusted. ``given`` has the options of the command line, and
+    ``here`` is the working directory.
     """
     changed = {name: value for name, value in form.items() if value != str(given.get(name) or "")}
     if named := [name for name in GUARDED_OPTIONS if name in changed]:

@@ -1,7 +1,8 @@
-"""Saves a load test to a directory: its result record, a report with plots, and the files of a ``bench`` run.
+"""Saves a load test to a directory: its result record, a report with plots, and files in the format of ``bench``.
 
-``compare`` finds the noise in several samples, which ``bench`` gets from rounds. A load test has no rounds, so its
-whole seconds are divided into stretches of equal length, and each stretch is saved as one round's sample.
+``dkv-harness compare`` needs several samples to estimate the noise, and a ``bench`` run has one for each round. A load
+test has no rounds. So it is divided into equal periods ("stretches") of whole seconds, and each period is saved as if
+it were a round.
 """
 
 from __future__ import annotations
@@ -94,7 +95,10 @@ class Outcome:
 
 
 def cell_of(options: Namespace, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
-    """Describe the test's workload as a ``Cell``, by which ``compare`` pairs tests. Users count as its connections."""
+    """Describe the test's workload as a ``Cell``, the key by which ``compare`` matches the results of two runs.
+
+    The number of users is stored as the cell's number of connections.
+    """
     operation = "+".join(sorted(user_names))
     if plan.workload:
         operation = options.dkv_workload
@@ -119,10 +123,10 @@ def load_of(options: Namespace, plan: Plan) -> dict[str, Any]:
 
 
 def definition_of(options: Namespace, plan: Plan, rates: Sequence[str]) -> dict[str, str]:
-    """Describe the details of the workload that its ``Cell``, by which ``compare`` pairs tests, does not distinguish.
+    """Describe the details of the workload that ``cell_of`` does not capture.
 
-    ``compare`` refuses to judge two runs whose descriptions differ, so change the wording whenever a workload changes.
-    ``rates`` lists the rates of a test that had more than one.
+    ``compare`` refuses to compare two runs whose descriptions differ. So whenever you change what a workload does,
+    change its description here too. ``rates`` lists the request rates if the test had more than one.
     """
     definition = {"rate": " then ".join(rates)} if rates else {}
     definition |= {"client": "dkv's Python client, with its retries"} if plan.client != RAW else {}
@@ -201,7 +205,10 @@ def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
 
 
 def _highest_rate(outcome: Outcome) -> Figure:
-    """Return the highest rate that held in a search as a ``Figure``; its value is 0 if no rate held."""
+    """Return the highest rate at which ``--dkv-find-limit`` met the requirement, as a ``Figure``.
+
+    Its value is 0 if no rate met the requirement.
+    """
     held = limit.best(outcome.verdict.steps)
     return Figure(
         system=outcome.system, name=HIGHEST_RATE, round=1, value=held.rate_per_s if held else 0, unit="/s",
@@ -234,7 +241,10 @@ def stretches(began_s: float, ended_s: float) -> list[range]:
 
 
 def _stretches_by_name(outcome: Outcome) -> dict[str, list[dict[int, int]]]:
-    """Return each name's successes in each stretch of the test."""
+    """Map each request name to a list of latency histograms, one for each of the test's equal periods ("stretches").
+
+    The histograms count only successful requests, in µs.
+    """
     log = outcome.log
     if not (log or outcome.folded.is_used):
         return {}
@@ -324,7 +334,7 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
 
 
 def _percentiles(result: record.Result) -> Iterator[Curves]:
-    """Yield the plot of latency by percentile. A search has none."""
+    """Yield the plot of latency by percentile, or nothing if the test is a ``--dkv-find-limit`` search."""
     kinds = {wording.READS: result.reads, wording.WRITES: result.writes}
     lines = tuple(_percentile_line(kind, requests) for kind, requests in kinds.items() if requests.answers_us)
     if lines and not result.limit:

@@ -1,6 +1,7 @@
-"""Keeps a locustfile's ``sys.exit`` and its ``quit`` listeners from getting around the verdict.
+"""Keeps a locustfile from bypassing the test's verdict by calling ``sys.exit`` or by failing in a ``quit`` listener.
 
-gevent ends the process at once when any greenlet exits, and Locust chooses its exit code before it fires ``quit``.
+Both need handling. gevent ends the process at once when any greenlet calls ``sys.exit``. And Locust chooses its exit
+code before it fires the ``quit`` event.
 """
 
 from __future__ import annotations
@@ -48,9 +49,10 @@ class Exits:
             handle(kind, error, *more)
 
     def _fire_quit(self, hook: Any, fire: Callable[..., None], exit_code: int) -> None:
-        """Fire Locust's ``quit`` event with dkv's listeners last.
+        """Fire Locust's ``quit`` event, with dkv's listeners last.
 
-        If dkv's listeners find that an earlier listener has failed, exit with the failing code that they have set.
+        dkv's listeners set a failing exit code if an earlier listener has failed. Locust has already chosen its own
+        code by then, so this method exits with the new one.
         """
         hook._handlers.sort(key=lambda handler: package_of(handler) == "dkv_harness")
         self._fire(hook, fire, exit_code=exit_code)
@@ -68,7 +70,11 @@ class Exits:
             hook._handlers = listeners
 
     def _call(self, listener: Callable[..., None], /, **arguments: Any) -> None:
-        """Call a listener of the shutdown. Its ``sys.exit(0)`` counts as the exit code 0, and the shutdown goes on."""
+        """Call one of Locust's shutdown listeners.
+
+        If the listener calls ``sys.exit(0)``, the shutdown continues. The exit code becomes 0, unless a failing code is
+        already set.
+        """
         try:
             listener(**arguments)
         except SystemExit as error:

@@ -51,7 +51,7 @@ def _request(
 
 
 def _name(session: Any, url: str, params: Any) -> str:
-    """Return the name that Locust will give to a request without one."""
+    """Return the name under which Locust will count a request to ``url`` that has no explicit name."""
     import requests  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
     with suppress(ValueError):

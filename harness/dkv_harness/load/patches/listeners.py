@@ -31,7 +31,7 @@ def add_after_locusts(hook: Any, listener: Listener) -> None:
 
 
 def add_last(hook: Any, listener: Listener) -> None:
-    """Add a listener that stays behind all others, even those that are added later."""
+    """Add a listener that is always called after all other listeners, including those that are added later."""
     guarded = hook.add_listener(RAISED.guarded(listener))
 
     def fire(inner: Listener, **arguments: Any) -> None:
@@ -43,7 +43,7 @@ def add_last(hook: Any, listener: Listener) -> None:
 
 
 def around(hook: Any, before: Listener, after: Listener) -> None:
-    """Call two functions around all listeners of an event, in whichever order Locust calls those."""
+    """Call ``before`` and ``after`` around all listeners of a Locust event, even if it is fired in reverse order."""
 
     def fire(inner: Listener, **arguments: Any) -> None:
         RAISED.guarded(before)()

@@ -1,7 +1,7 @@
 """Lists the attributes of other libraries that this package patches or reads, and checks that each exists.
 
-Python lets a patch set an attribute that a newer version of the library no longer reads. A test would then miss errors,
-and pass.
+Without the check, a patch could silently set an attribute that a newer version of the library no longer uses. A load
+test would then overlook errors and pass.
 """
 
 from __future__ import annotations
@@ -63,8 +63,9 @@ def _has(owner: Any, name: str) -> bool:
 
 
 def exit_without(parts: Iterable[str]) -> None:
-    """Exit the process with code 1 if ``parts``, the names of missing attributes of Locust or its libraries,
-    has any.
+    """Exit with code 1 and an error message if ``parts`` is not empty.
+
+    ``parts`` names the attributes that dkv needs but that are missing from the installed Locust or its libraries.
     """
     if names := ", ".join(parts):
         sys.exit(
@@ -74,7 +75,10 @@ def exit_without(parts: Iterable[str]) -> None:
 
 
 def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
-    """Replace a method of a class or an object by ``wrapper``, which gets that method before the call's arguments."""
+    """Replace the method ``name`` of a class or an object with ``wrapper``.
+
+    ``wrapper`` receives the original method as its first argument, followed by the arguments of the call.
+    """
     inner = getattr(owner, name)
 
     @wraps(inner)

@@ -1,7 +1,7 @@
-"""Notes the exceptions in this process that Locust only logs, or does not pass on from a worker to its master.
+"""Records the exceptions that Locust only logs, or does not forward from a worker to its master.
 
-Locust itself reports those of tasks, and from 2.47 on those of ``on_start``. It misses what is no ``Exception``, such
-as ``gevent.Timeout``, and whatever comes from ``on_stop`` or from the listener of a message.
+Locust itself reports exceptions in tasks and, since version 2.47, in ``on_start``. It misses those in ``on_stop`` and
+in message listeners. It also misses those that do not derive from ``Exception``, such as ``gevent.Timeout``.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NO_ERRORS = (
     *(control.StopUser, GreenletExit, KeyboardInterrupt),
     *(control.RescheduleTask, control.RescheduleTaskImmediately, control.InterruptTaskSet),
 )
-"""Locust's own ways to stop or reschedule a user."""
+"""The exceptions by which Locust stops or reschedules a user. They are control flow, not errors."""
 TEXT_CHARACTERS_MAX = 200
 """The maximum length of a recorded exception message, which may contain a whole response. The log has the full text."""
 
@@ -46,7 +46,7 @@ class Raised:
         """Whether ``guarded`` has ever caught an exception. The process then never exits with 0."""
 
     def add(self, taken: dict[str, str]) -> None:
-        """Add what ``take`` returned, also in another process."""
+        """Add the exceptions that ``take`` returned, whether in this process or in another."""
         self._first = taken | self._first
 
     def take(self) -> dict[str, str]:
@@ -92,9 +92,10 @@ class Raised:
         return noted
 
     def guarded(self, function: Callable[..., Any], then: Callable[[], None] = lambda: None) -> Callable[..., Any]:
-        """Return a function of dkv's, wrapped so that its exception is logged and noted as OWN, and ``then`` is called.
+        """Wrap one of dkv's own functions so that its exceptions are caught.
 
-        The exception goes no further, since Locust would count it among those of the locustfile.
+        A caught exception is logged and recorded under the source OWN, and then the callback ``then`` is called. The
+        exception is not re-raised, because Locust would attribute it to the locustfile.
         """
 
         @wraps(function)

@@ -19,8 +19,8 @@ Method = Callable[..., Any]
 TICK_S = 1.0
 """How often Locust calls the ``tick`` method of a load shape."""
 POLL_S = 0.01
-"""The polling interval of a load shape that waits for its test to begin, and of a worker that waits for a message at
-exit.
+"""The polling interval for two waits: a load shape's wait for its test to begin, and an exiting worker's wait for a
+message.
 """
 
 
@@ -85,7 +85,9 @@ def follow_statistics(stats: Any, on_failure: Callable[[], None], on_reset: Call
 
 
 def leave_out(stats: Any, seconds: float) -> None:
-    """Subtract the ``seconds`` of dkv's preparation from the duration from which Locust computes its request rates."""
+    """Exclude ``seconds``, the time that dkv took to prepare the test, from Locust's calculation of requests per
+    second.
+    """
     stats.total.start_time += seconds
 
 
@@ -101,9 +103,10 @@ def chosen_classes(environment: Environment) -> Sequence[Any]:
 
 
 def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> None:
-    """Replace a master's ``quit`` method with ``quit_by``, which receives the original method.
+    """Replace a Locust master's ``quit`` method with ``quit_by``, which receives the original method.
 
-    A patch is needed because Locust fires no event on quitting while the master still receives its workers' messages.
+    A listener would be too late: when Locust fires its events for quitting, the master no longer receives messages from
+    its workers.
     """
     wrap(runner, "quit", quit_by)
 
@@ -145,9 +148,9 @@ def next_message(runner: Any, timeout_s: float) -> Any:
 
 
 def is_stopped_by_locustfile() -> bool:
-    """Whether the locustfile has stopped the test by calling the runner, and not a signal, a timer or the web UI.
+    """Whether the locustfile itself has stopped the test, by calling the runner's ``stop`` or ``quit``.
 
-    Call it only from a ``test_stopping`` listener.
+    It is false if a signal, a timer or the web UI stopped the test. Call it only from a ``test_stopping`` listener.
     """
     outermost = ""
     is_in_runner = False
@@ -162,10 +165,10 @@ def is_stopped_by_locustfile() -> bool:
 
 
 def hold_shape_at_start(runner: Any) -> None:
-    """Make the load shape of a single-process run wait for the ``test_start`` listeners, and start its clock then.
+    """In a single-process run, delay the load shape and its clock until the ``test_start`` listeners have finished.
 
-    A master's shape already behaves that way. Without this patch, each change in the number of users kills the greenlet
-    that prepares the test, and the preparation begins again.
+    A master already does that. Without this patch, each time the shape changed the number of users, Locust would kill
+    the greenlet that prepares the test, and the preparation would start over.
     """
     start = runner.start
 

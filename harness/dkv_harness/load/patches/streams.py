@@ -1,12 +1,11 @@
 """Counts a streamed response (``stream=True``) as an open request in ``CALLS`` while its user waits for more data.
 
-Locust's clients return such a response when its headers have arrived. From then on it is open only during a read, so a
-response that is never read is not open. Its age counts from the last bytes that arrived, however many bytes the read
-asks for.
+Locust's clients return such a response as soon as its headers have arrived. After that, it counts as open only while a
+read is in progress. Its waiting time restarts whenever any bytes arrive, even if the read asked for more.
 
 To track reads, the class of the object that reads from the socket is replaced with a subclass. Wrapping the object's
-methods would create a reference cycle, and a response that is dropped unread would then hold its connection until the
-next garbage collection.
+methods would create a reference cycle. A response that is dropped unread would then hold its connection until the next
+garbage collection.
 """
 
 from __future__ import annotations
@@ -25,7 +24,10 @@ from dkv_harness.results.event_costs import SLOW_S
 
 
 def follow(response: Any, method: str, name: Name, user: Any) -> None:
-    """Follow the reads of an answer of ``HttpSession`` or ``FastHttpSession``, whose headers have just come."""
+    """Start tracking the reads of a streamed response whose headers have just arrived.
+
+    ``response`` comes from Locust's ``HttpSession`` or ``FastHttpSession``.
+    """
     reader: Any = getattr(response, "_response", None) or _socket_file(response)
     if reader is not None:
         reader.__class__ = _followed(reader.__class__)
@@ -33,7 +35,10 @@ def follow(response: Any, method: str, name: Name, user: Any) -> None:
 
 
 def _socket_file(response: Any) -> socket.SocketIO | None:
-    """Return the file below the layers of requests, urllib3 and ``http.client``; None if no body is left to read."""
+    """Return the socket file underneath a ``requests`` response, or None if no body is left to read.
+
+    It is reached through the private layers of requests, urllib3 and ``http.client``.
+    """
     layer = response
     for attribute in ("raw", "_fp", "fp", "raw"):
         layer = getattr(layer, attribute, None)
@@ -81,7 +86,7 @@ def _receiving(inner: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _note_data() -> None:
-    """End the current greenlet's wait for data, and begin the next."""
+    """Record that bytes of a streamed response have arrived, and restart the current greenlet's waiting time."""
     if call := CALLS.open.get(getcurrent()):
         CALLS.open[getcurrent()] = (now_s := time.perf_counter()), *call[1:]
         CALLS.ledger.window.counts[STREAMS] += 1

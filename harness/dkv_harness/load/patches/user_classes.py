@@ -1,4 +1,6 @@
-"""Follows each user from its creation to its end. Locust has no event for either, nor for the wait between tasks."""
+"""Patches Locust to track each user's creation, its waits between tasks, and its end. Locust has no events
+for these.
+"""
 
 from __future__ import annotations
 

@@ -60,17 +60,21 @@ if TYPE_CHECKING:  # Importing Locust patches the standard library.
     from locust.env import Environment
 
 WRITERS = "writers"
-"""The process name that a master uses for itself in its ledger. The only requests it sends are those of fleet
-writers.
+"""The process name under which a Locust master records its own requests.
+
+A master sends only the writes that change the keys which ``FleetUser`` instances watch.
 """
 
 
 class Phase(Enum):
-    """The phase of the latest test. In any phase but IDLE, only a verdict can give the exit code 0."""
+    """The phase of the latest test.
+
+    Once a test has left IDLE, the process exits with code 0 only if the test's verdict allows that.
+    """
 
     IDLE = auto()
     STARTING = auto()
-    """The locustfile's ``test_start`` listeners run, or one of them has ended the test."""
+    """The locustfile's ``test_start`` listeners are running, or the test ended inside one of them."""
     PREPARING = auto()
     MEASURING = auto()
     """The load has begun, and is not judged yet."""
@@ -101,12 +105,15 @@ class CoordinatingRun(Run):
         self._said = 0
         """The number of lines that were printed since the last report."""
         self._ending = RLock()
-        """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
+        """A lock that is held during a test's clean-up.
+
+        If a signal arrives meanwhile, the lock delays the test's verdict until the clean-up is done.
+        """
         self._phase = Phase.IDLE
         self._is_dismissing = False
-        """Whether the master is quitting during a test.
+        """Whether the master was asked to quit while a test was running.
 
-        Its workers then finish later than the master's test does, and the verdict must wait for them.
+        In that case the workers finish after the test has ended at the master, and the verdict must wait for them.
         """
         self._failures_judged = 0
 
@@ -208,8 +215,8 @@ class CoordinatingRun(Run):
     def _note_faults(self) -> None:
         """Print a warning for each fault that is active in the cluster and was not reported before.
 
-        ``prepare`` runs twice for a test, but each fault is reported only once. That happens before the preload, which
-        a fault can slow down.
+        ``prepare`` calls this twice for one test, so faults that were already reported are skipped. The warnings come
+        before the preloading of keys, because a fault can make that slow.
         """
         known = self._faults
         self._faults = self.cluster.active_faults()
@@ -307,7 +314,11 @@ class CoordinatingRun(Run):
         return self._fleet_orders
 
     def _knows_local_processes(self) -> bool:
-        """Whether all of the test's processes on this machine descend from Locust or from the testbed."""
+        """Whether dkv can identify every process on this machine that belongs to the test.
+
+        It can if they all descend from Locust or from the testbed. It cannot if a local node was started in another
+        way.
+        """
         return bool(self.cluster.run_dir) or not any(map(usage.is_on_this_machine, self.cluster.addresses))
 
     # While a test runs.
@@ -354,7 +365,7 @@ class CoordinatingRun(Run):
             self._rise.held(users)
 
     def cut(self) -> Window:
-        """End the current measurement window, begin the next, and return the one that ended."""
+        """End the current measurement window, start a new one, and return the ended window."""
         self.collect()
         window = self.ledger.cut()
         self._added_before += window.counts["added"]
@@ -368,7 +379,10 @@ class CoordinatingRun(Run):
             self.timeline.shares.take()
 
     def _clear_page(self, **_: Any) -> None:
-        """After a test, the page's Reset removes dkv's section. The verdict still decides the exit code."""
+        """Handle the web UI's Reset button after a test, by removing dkv's section from the page.
+
+        The test's verdict is kept, and still decides the exit code.
+        """
         if self._phase is Phase.OVER:
             self._is_page_cleared = True
             self._last_section = ""
@@ -390,9 +404,10 @@ class CoordinatingRun(Run):
             web_ui.stop()
 
     def _close(self, **_: Any) -> None:
-        """End the measured interval. If the time is up, first keep measuring until a whole ``--run-time`` was measured.
+        """End the measured interval.
 
-        That is needed because Locust's timer also counts the time in which the users were connecting.
+        If Locust's ``--run-time`` timer has expired, first continue until that whole time was really measured. Locust's
+        timer expires too early, because it includes the time in which the users were connecting.
         """
         timer = self._timer
         is_time_up = self.is_running and timer.is_over(timer.elapsed_s)
@@ -420,7 +435,7 @@ class CoordinatingRun(Run):
             spawn(runner_of(self.environment).quit)
 
     def _is_last_test(self) -> bool:
-        """Whether Locust has nothing left to do after this test. Otherwise a locustfile may start another."""
+        """Whether Locust can quit after this test. If not, the locustfile may still start another test."""
         return bool(self.refusal or self.cluster.lacks_host or self.plan.events or self.plan.finds_limit)
 
     def quitting(self, **_: Any) -> None:
@@ -454,8 +469,9 @@ class CoordinatingRun(Run):
             error.code = unjudged if self.verdict is None else self.verdict.exit_code
 
     def _after_verdict(self) -> Iterator[Reason]:
-        """Yield the failures since a test in the web UI got its verdict, such as an exception in a ``quitting``
-        listener.
+        """Yield the failure reasons that arose after a test's verdict was given.
+
+        With the web UI, Locust keeps running after the verdict. An example is an exception in a ``quitting`` listener.
         """
         assert self.verdict is not None, "no test was judged"
         yield from (reason for reason in self._exceptions() if reason.cause not in self.verdict.causes)
@@ -533,7 +549,10 @@ class CoordinatingRun(Run):
         self._is_kept = True
 
     def report(self, **_: Any) -> None:
-        """Print the last test's results, events and verdict after Locust's own. A second call adds only what is new."""
+        """Print the last test's results, events and verdict below Locust's own statistics.
+
+        A second call prints only the lines that are new.
+        """
         self._judge()
         if self.verdict is not None:
             *reasons, last = map(clean, self.verdict.conclusion())
@@ -547,7 +566,10 @@ class CoordinatingRun(Run):
         self._said = 0
 
     def draw(self, **_: Any) -> None:
-        """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
+        """Add dkv's section to the ``--html`` report that Locust has just written.
+
+        Do nothing if there is no report, as after SIGTERM.
+        """
         path = Path(self.options.html_file)
         if path.is_file() and path.stat().st_mtime - CLOCK.wall_lead_s >= self.timeline.zero_s:
             path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
@@ -556,7 +578,10 @@ class CoordinatingRun(Run):
         self.collect()
 
     def section(self) -> str:
-        """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""
+        """Render dkv's section of the web UI and of the HTML reports.
+
+        While a test runs, it shows the requirements that were already violated.
+        """
         if self.refusal:
             return page.refusal(self.refusal, self._last_section)
         if self._is_page_cleared or not self.timeline.users:
@@ -628,8 +653,9 @@ class MasterRun(CoordinatingRun):
             self.tasks.spawn(self._keep_contenders)
 
     def _keep_contenders(self) -> None:
-        """Until killed, choose the worker whose fleet instances compete for the locks, and replace it when it
-        is gone.
+        """Until killed, keep one worker chosen as the only one whose ``FleetUser`` instances compete for the locks.
+
+        If that worker disappears, choose another.
         """
         while True:
             worker = self._workers.steady(self._fleet_orders.contending)
@@ -639,7 +665,7 @@ class MasterRun(CoordinatingRun):
             sleep(polling.POLL_S)
 
     def _brief(self, client_id: str | None = None, **_: Any) -> None:
-        """Tell one worker or all about the test, before Locust has them start it."""
+        """Send the test's details to the worker ``client_id``, or to all workers, before Locust tells them to start."""
         if self.is_running:
             worker_clock.send_first_time(self.environment.runner, client_id)
             self._send_briefing(client_id)

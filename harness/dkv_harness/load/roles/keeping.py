@@ -45,7 +45,12 @@ class Keeper:
         self._options_at_launch = dict(vars(run.options))
 
     def reserve(self) -> None:
-        """Create the directory of ``--dkv-out``. Raises ValueError."""
+        """Save the results of a test, and yield a message with the path of each HTML page. Raises HarnessError and
+        OSError.
+
+        ``rates`` lists the request rates if the test had more than one. ``spawned_users`` is the highest number of
+        users that Locust finished starting.
+        """
         given = self._run.options.dkv_out
         out = Path(given).absolute() if given else None
         if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.

@@ -1,4 +1,7 @@
-"""``Observer`` follows one test at the process that leads it, and fills in the test's ``LoadRecord``."""
+"""``Observer`` records the requested and the actual load of one test in a ``LoadRecord``.
+
+It runs in the Locust master, or in the only process.
+"""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ class Run(ABC):
         self.ledger = Ledger(CLOCK.now_s())
         self.is_running = False
         self.skipped_settings: list[str] = []
-        """The warnings on Locust's configuration files, which hold for every test."""
+        """Warnings about the settings that Locust has ignored in its configuration files. They apply to every test."""
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
         self._leaves_out_rise = getattr(environment, "reset_stats", False)
         environment.reset_stats = False
@@ -134,7 +134,9 @@ class Run(ABC):
         return self.ledger.timeline
 
     def starting(self, **_: Any) -> None:
-        """Open a test's ledger, before the locustfile's own listeners prepare that test."""
+        """Create the ``Ledger`` that counts a new test's requests. This runs before the locustfile's ``test_start``
+        listeners.
+        """
         self.ledger = Ledger(CLOCK.now_s())
         self.ledger.is_preparing = True
         self.cluster.show_default()
@@ -143,7 +145,10 @@ class Run(ABC):
             self.ledger.require(parse_requirement(self.options.dkv_require))
 
     def hide_secrets(self) -> None:
-        """Tell ``masking`` the secrets among the arguments, which the web UI may have changed."""
+        """Register the secrets in the hosts and options with ``masking``, so that they are hidden in all output.
+
+        The web UI may have changed those values since the last test.
+        """
         hosts = [self.environment.host, *(user.host for user in self.environment.user_classes)]
         masking.hide_arguments([*sys.argv[1:], *map(str, hosts)])
         secret_values.hide(self.options)
@@ -231,7 +236,10 @@ class Run(ABC):
         self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s, node)
 
     def reset(self, **_: Any) -> None:
-        """Reset dkv's statistics along with Locust's. Before the load, that drops the requests that prepared data."""
+        """Reset dkv's statistics when Locust resets its own.
+
+        A reset before the load begins discards the requests by which the locustfile prepared its data.
+        """
         if not self.is_running and not self.ledger.is_stopping:
             self.ledger.cut()
 

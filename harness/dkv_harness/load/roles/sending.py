@@ -51,9 +51,9 @@ TIMEOUT_SLACK_S = 0.5
 """The extra time that a request gets after its timeout, to report that it has timed out."""
 TIMER_S = 0.1
 TIMERS_PER_READING = 7
-"""The CPU counters are read after this many timers of TIMER_S each.
+"""The CPU counters are read once in this many iterations of a loop that sleeps for TIMER_S.
 
-That is more often than the chart needs them, which is once per second.
+That is more often than once per second, which is what the chart needs.
 """
 PARENT_S = 1.0
 """How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
@@ -75,7 +75,9 @@ class SendingRun(Run):
         self._pools: WeakValueDictionary[object, Pool] = WeakValueDictionary()
         self._cpu_counters = Processors()
         self.awaits_answers = False
-        """Whether the test has ended, and waits for its last answers. dkv's users begin no request meanwhile."""
+        """Whether the test has ended and is waiting for its last answers. While it is true, dkv's users send no new
+        requests.
+        """
 
     def _start(self) -> None:
         super()._start()
@@ -192,7 +194,10 @@ class SendingRun(Run):
                 self.pacer.stop()
 
     def _await_answers(self) -> None:
-        """Wait until each open request of dkv's users has its answer or has timed out. Locust would kill the users."""
+        """Wait until each open request of dkv's users has been answered or has timed out.
+
+        Without this wait, Locust would kill the users in the middle of those requests.
+        """
         awaited = {(user, call) for user, call in CALLS.open.items() if self.plan.awaits(wait_of(call).name)}
         until_s = time.monotonic() + self.plan.await_s + TIMEOUT_SLACK_S
         sentence = f"dkv: waiting for the last answers, for {self.plan.await_s:g} s at most"
@@ -216,7 +221,10 @@ class SendingRun(Run):
 
 
 class SingleRun(SendingRun):
-    """Serves Locust's ``run_single_user``, which has no runner: it finds the cluster, and neither paces nor judges."""
+    """The ``Run`` for Locust's ``run_single_user``, which has no runner.
+
+    It only finds the cluster. It does not control the request rate, and gives no verdict.
+    """
 
     def prepare(self) -> None:
         self._adopt(replace(flags.plan_of(self.options), rate_per_s=None))
@@ -312,7 +320,10 @@ class WorkerRun(SendingRun):
         self._master.report_ending(is_over=True)
 
     def _defer_interrupt(self, *_: object) -> None:
-        """Leave the first Ctrl-C to the master, which gets it too. A worker that quit first would count as lost."""
+        """Handle the first Ctrl-C in a worker by waiting for the master's order to quit.
+
+        The master gets the same signal. If the worker quit first, the master would count it as lost.
+        """
         signal.signal(signal.SIGINT, signal.default_int_handler)
         if self.is_running and self._master.is_parent():
             spawn_later(DISMISSAL_S, self._interrupt_unless_dismissed)

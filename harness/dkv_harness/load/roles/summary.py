@@ -22,7 +22,10 @@ LOG_LINES = 5
 
 
 def of_test(run: Run, verdict: Verdict, *, rate_varies: bool) -> list[Line]:
-    """Return the headline, the tables of requests and nodes, and what limited a closed loop."""
+    """Return the summary lines of a finished test: the headline, and the tables of requests and nodes.
+
+    For a test without a fixed rate (a closed loop), they also name the bottleneck.
+    """
     assert verdict.load is not None, "a test that ran has a record of its load"
     observed = verdict.load.observed
     size = verdict.differing(Subject.NODES) or counted(observed.nodes, "node")

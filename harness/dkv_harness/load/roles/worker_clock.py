@@ -23,12 +23,17 @@ TIME = "dkv_time"
 The request has the worker's monotonic time, and the reply adds the master's time.
 """
 DELAY_S_MAX = 1.0
-"""A worker adopts its master's clock origin unchanged if the message's delay would then be at most this long.
+"""The maximum plausible delay of the message in which a master sends its time to a worker.
 
-Processes on one machine share the same origin, which is the offset of ``CLOCK`` from the monotonic clock.
+A clock's origin is the offset of ``CLOCK`` from the monotonic clock, and processes on one machine can share it. So the
+worker computes the message's delay as if it had the master's origin. If the result is between 0 and this value, it
+adopts that origin unchanged.
 """
 ROUND_TRIPS = 8
-"""The round trips of one measurement. Only the shortest counts, since a busy process delays some of them."""
+"""The number of round trips by which a worker measures its master's clock.
+
+Only the shortest is used, since a busy process delays some of them.
+"""
 ANSWER_S = 3.0
 """The timeout of one round trip. Locust gives up on a process that is silent for longer."""
 PERIOD_S = 30.0
@@ -99,7 +104,7 @@ class RoundTrips:
         runner.register_message(TIME, self._take_answer)
 
     def keep_correcting(self) -> None:
-        """Correct this worker's clock now and then every PERIOD_S, until killed."""
+        """Correct this worker's clock immediately, and again after every PERIOD_S, until killed."""
         while True:
             trips = [*self._measure()]
             CLOCK.pin(corrected_origin_s(CLOCK.origin_s, trips))

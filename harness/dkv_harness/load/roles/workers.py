@@ -58,13 +58,19 @@ ACK_S_MAX = 10.0
 In that time even a link of 1 Mbit/s carries over a megabyte.
 """
 QUIT_S = 5.0
-"""How long a forked worker may take to end after its master, besides ``--stop-timeout``. It needs a tenth of that."""
+"""The time that a forked worker gets to exit after its master, in addition to ``--stop-timeout``.
+
+A worker normally needs a tenth of this time.
+"""
 POLL_S = 0.01
 REPORT_S = 0.25
 """How often a worker reports during a test. If it dies, at most this much of its measurements is lost."""
 SILENT_S = 1.0
-"""A worker counts as silent while its last report is this much older than the newest report of any worker. Its rate and
-users then go to the others. Locust by itself would mark it as missing only after four seconds.
+"""A worker counts as unresponsive ("silent") if its last report is this much older than the newest report of any
+worker.
+
+Its share of the rate and its users are then given to the other workers. Locust itself would mark it as missing only
+after four seconds.
 """
 
 
@@ -112,7 +118,10 @@ class Workers:
         """For each worker: when it last reported itself ready, and the random id that it chose for the current test."""
         self._orders: dict[str, object] = {}
         self._counted_until_s: dict[str, float] = {}
-        """For each worker: the time up to which its users are accounted for, as running or in ``lost_users_s``."""
+        """Maps each worker to the time up to which its load has been accounted for.
+
+        Up to that time, its users either counted as running or were added to ``lost_users_s``.
+        """
         self._reported_s: dict[str, float] = {}
         self._quit_by_s: float | None = None
         self._quits_under_way = 0
@@ -178,7 +187,10 @@ class Workers:
                 runner.start(runner.target_user_count, runner.spawn_rate)
 
     def _give_up_silent(self) -> None:
-        """Add silent workers' lost load to ``lost_users_s``, and make Locust's next heartbeat mark them missing."""
+        """Give up on the workers that have stopped reporting.
+
+        Their missing load is added to ``lost_users_s``, and Locust's next heartbeat check will mark them as missing.
+        """
         newest_s = max(self._reported_s.values(), default=0)
         for worker in self._runner.clients.running:
             if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
@@ -210,9 +222,11 @@ class Workers:
     def quit(self, quit_runner: Callable[[], None], await_s: float = 0) -> None:
         """Shut down the workers in an orderly way, and then call ``quit_runner``.
 
-        The workers get ``await_s`` for their open requests, and send their last reports before Locust stops listening.
-        If this is called from a message listener, it blocks the greenlet that receives the workers' messages, so a
-        second receiving greenlet is started.
+        The workers get ``await_s`` to finish their open requests, and send their last reports before Locust stops
+        listening.
+
+        A call from a message listener blocks the greenlet that receives the workers' messages. In that case a second
+        greenlet is started to receive them.
         """
         runner = self._runner
         if runners.is_hearing_workers(runner):
@@ -257,8 +271,8 @@ class Workers:
     def unfinished(self) -> set[str]:
         """Return the workers that were told to quit, but have not reported that they have finished.
 
-        A worker that was already dead is not included, since it only counts as lost load. A worker that stops
-        responding during its shutdown is included: it may just be busy, since a CPU-bound listener delays its
+        A worker that died before the order is left out, because it already counts as lost load. A worker that stops
+        responding during its shutdown is included. It may be alive and running a CPU-bound listener, which delays its
         heartbeat.
         """
         return self._dismissed & (self._alive() | self._ending.intersection(self._runner.clients))
@@ -276,9 +290,10 @@ class Workers:
 
 
 def end_forked_workers_at_exit(stop_timeout_s: float) -> None:
-    """Kill the workers of ``--processes`` that outlive this master. Call it before any other process is started.
+    """Register an exit handler that kills any ``--processes`` workers that are still running when this master exits.
 
-    Locust leaves behind those that it could not tell to quit, and they would join the next test at this port.
+    Call it before any other child process is started. Locust leaves a worker running if it could not tell it to quit,
+    and that worker would join the next test that uses the same port.
     """
     own = psutil.Process()
     forked = [child for child in own.children() if _runs(child, own.cmdline())]
@@ -315,7 +330,10 @@ def _tcp_states(pid: int, port: int) -> set[str]:
 
 @contextmanager
 def _until_signal() -> Iterator[None]:
-    """End the block quietly at Ctrl-C or SIGTERM. Locust's own handler of SIGTERM would need greenlets to run."""
+    """A context manager whose block ends without an error at Ctrl-C or SIGTERM.
+
+    It replaces Locust's SIGTERM handler meanwhile, because that handler works only while other greenlets can run.
+    """
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with suppress(KeyboardInterrupt):
@@ -368,9 +386,10 @@ class Master:
         self._runner.send_message(REPORT, data)
 
     def report_ending(self, *, is_over: bool) -> None:
-        """Report to the master that this worker's shutdown begins, or with ``is_over`` that it is complete.
+        """Report to the master that this worker's shutdown has begun or, if ``is_over``, that it is complete.
 
-        From the two reports, the master can tell whether it has missed the results of the locustfile's last steps.
+        If the master gets only the first report, it knows that results from the locustfile's shutdown code may be
+        missing.
         """
         self._is_ending = not is_over
         self._last_number += 1
@@ -401,8 +420,9 @@ class Master:
     def _wait_for_ack(self, worker_pid: int) -> None:
         """Delay the worker's exit until the master has acknowledged the last report, or is gone.
 
-        ZeroMQ sends from a thread of its own, for which neither Locust nor Python waits. A process that a locustfile
-        forks inherits this exit handler but not that thread, so it does not wait.
+        Otherwise the report could be lost: ZeroMQ sends from a background thread, and neither Locust nor Python waits
+        for that thread. In a process that the locustfile has forked, this exit handler returns at once, because the
+        thread is not inherited.
         """
         if os.getpid() != worker_pid or not self.has_briefed:
             return
@@ -425,13 +445,17 @@ class Master:
         return psutil.CONN_ESTABLISHED in states and psutil.CONN_LISTEN not in states
 
     def is_parent(self) -> bool:
-        """Whether the master has forked this worker. With ``--worker --processes`` the parent is no master."""
+        """Whether this worker's parent process is the master.
+
+        It is false with ``--worker --processes``, where workers are forked by a process that is not the master.
+        """
         return psutil.CONN_LISTEN in _tcp_states(os.getppid(), self._runner.master_port)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
-        """Report every REPORT_S until killed.
+        """Send a report to the master every REPORT_S, until killed.
 
-        The master assigns a rate only to workers that report themselves ready, so none arrives before it can be sent.
+        Each report includes the result of ``is_ready``. The master assigns a request rate only to ready workers, so a
+        worker never gets a rate before it can send requests.
         """
         test = uuid.uuid4().hex
         while True:

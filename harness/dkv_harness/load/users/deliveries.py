@@ -1,4 +1,4 @@
-"""Checks that a watch delivers one event for each write of a Locust user, which writes one at a time. Pure."""
+"""Checks that a watch delivers one event for each write of a Locust user. The user's writes never overlap. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ class Deliveries:
         self._sent_s.pop(number, None)
 
     def heard(self, number: int, revision: int, now_s: float) -> list[Delivery]:
-        """Note the event of write ``number``. Return its outcome, and MISSED for earlier writes still awaited."""
+        """Record that the watch event for write ``number`` has arrived, and return the outcomes that are now known.
+
+        Those are the outcome of this write, and a MISSED failure for each earlier write whose event has not arrived.
+        """
         if revision <= self._revision:
             return [Delivery(0.0, REPEATED)]
         self._revision = revision

@@ -31,7 +31,10 @@ class InstanceUser(User):
     """How often the writer changes the flag, unless ``--dkv-rate`` says otherwise."""
     deploy_keys: int = 20
     deploy_period_s: float = 3
-    """A deploy changes ``deploy_keys`` keys in one batch. With 0 keys there are no deploys."""
+    """The interval between two simulated deploys. Each deploy changes ``deploy_keys`` keys in one batch.
+
+    If ``deploy_keys`` is 0, there are no deploys.
+    """
     value_bytes: int = 100
     contenders: int = 3
     death_period_s: float = 2

@@ -39,12 +39,15 @@ from dkv_harness.workloads import ycsb
 PAGE = 100
 """The number of keys that one scan reads."""
 SPARE_CONNECTIONS = 2
-"""When the load is balanced over all nodes, each node gets this many times its even share of the connections.
+"""The factor by which each node's number of connections exceeds an even share, if the load is balanced over all nodes.
 
 The surplus is needed because some nodes answer more slowly than others.
 """
 HOLD_S = 0.1
-"""While a finished test waits for its last answers, users must not send. They check this often if the wait is over."""
+"""The interval at which an idle user checks whether it may send again.
+
+Users must not send while a finished test is waiting for the answers to its last requests.
+"""
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
 _INVITED = {invitations.HEADER.lower(): "1"}
@@ -65,10 +68,10 @@ class KvUser(FastHttpUser):
     """Whether ``--dkv-workload`` and ``--dkv-read-share`` replace this class's tasks."""
 
     def __init_subclass__(cls, **options: Any) -> None:
-        """Let a class in ``loadtests/`` pose as the class of the same name in ``dkv_users``, by taking its module name.
+        """Give a subclass in ``loadtests/`` the module name of the class with the same name in ``dkv_users``.
 
-        One test can then load both files. Locust refuses two classes with one name unless they appear to come from the
-        same file.
+        That lets one test load both files. Locust refuses two user classes with the same name unless they appear to
+        come from the same file.
         """
         super().__init_subclass__(**options)
         packaged = sys.modules.get("dkv_harness.load.dkv_users")
@@ -163,10 +166,10 @@ class KvUser(FastHttpUser):
             self._open_own_share()
 
     def _open_own_share(self) -> None:
-        """Open this user's share of the pool's connections in advance.
+        """Before the load starts, open this user's part of the connections in the shared pool.
 
-        The leader gets one connection per user, since all users may wait for it at once. A follower gets only a
-        fraction of that.
+        The pool gets one connection to the leader for each user, because all users may be waiting for the leader at
+        once. It gets fewer connections to each follower.
         """
         nodes = self.run_of.nodes
         pool = self._connections or self._join_pool()
@@ -199,7 +202,7 @@ class KvUser(FastHttpUser):
 
     @tag("scan", "read")
     def scan(self) -> None:
-        """Read a page of keys, at any node unless the level needs the leader."""
+        """Read one page of keys. Any node may serve it, unless the consistency level requires the leader."""
         self._scan(self._key(), PAGE)
 
     @tag("txn", "write")
@@ -216,7 +219,7 @@ class KvUser(FastHttpUser):
             self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
     def get_or_set(self) -> None:
-        """Run one operation of ``--dkv-read-share``."""
+        """Run a get or a set, chosen at random in the proportion that ``--dkv-read-share`` gives."""
         read_share = self.run_of.plan.read_share
         assert read_share is not None, "the task of --dkv-read-share runs without that flag"
         if self.rng.random() < read_share:
@@ -270,7 +273,10 @@ class KvUser(FastHttpUser):
         return self._send_raw("scan", "GET", path, None, at_leader=level in ("weak", "strong"), mutates=False)
 
     def _begin(self) -> float:
-        """Return the next operation's start time, by ``perf_counter``. At a given rate, first wait until it is due."""
+        """Return the start time of the next operation, on the ``perf_counter`` clock.
+
+        In a test at a fixed rate, first wait until the operation is due.
+        """
         if self._rmw_began_s is not None:
             return self._rmw_began_s
         intended_s, self._intended_s = self._intended_s, None
@@ -319,7 +325,7 @@ class KvUser(FastHttpUser):
     ) -> bool:
         """Send a raw HTTP request, follow redirects, and return whether it succeeded.
 
-        Locust counts it as ``kv:<name>``. ``key`` determines the slot, and so the node that gets the request.
+        Locust counts it as ``kv:<name>``. ``key`` is used to choose the node, according to the key's hash slot.
         """
         run = self.run_of
         if run.foreign:
@@ -388,7 +394,7 @@ class KvUser(FastHttpUser):
     def _learn_leader(self, node: str, hint: LeaderHint, key: str | None) -> str | None:
         """Return the address of the leader to which ``node`` has redirected a request.
 
-        The leader is remembered for later requests, unless the load is balanced.
+        Later requests go straight to that leader, unless the test spreads its requests over all nodes.
         """
         if self._is_balanced:
             with suppress(ValueError):
@@ -410,16 +416,21 @@ class KvUser(FastHttpUser):
         return response
 
     def _join_pool(self) -> Pool:
-        """Join a pool at the first request, since ``on_start`` may still change the headers."""
+        """Get this user's connection pool, and register the user with it.
+
+        This happens only at the first request, because the pool depends on the headers, which ``on_start`` may still
+        change.
+        """
         headers = {**(self.default_headers or {}), **self._headers}
         self._connections = self.run_of.pool_for(headers, self.network_timeout)
         self._connections.join()
         return self._connections
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
-        """Send through Locust's client, which supports proxies.
+        """Send a request through Locust's own HTTP client, which supports proxies.
 
-        ``catch_response`` without a ``with`` block keeps that client from firing its own request event.
+        The caller reports the request to Locust, so the client must not report it too. Passing ``catch_response``
+        without a ``with`` block prevents that.
         """
         url = f"{self.run_of.access.scheme}://{node}{path}"
         got = self._unpaced_request(method, url, data=body.decode() or None, headers=self._headers, catch_response=True)

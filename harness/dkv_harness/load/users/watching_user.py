@@ -1,4 +1,7 @@
-"""A Locust user that writes a key and watches it, so that one clock measures the delay of each write's event."""
+"""A Locust user that writes a key and watches it, to measure the delay from each write to its watch event.
+
+Because one user does both, both times come from the same clock.
+"""
 
 from __future__ import annotations
 

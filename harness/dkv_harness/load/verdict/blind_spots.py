@@ -1,4 +1,4 @@
-"""Warns of a load test's blind spots: what it could not show, and results that the store did not cause. Pure."""
+"""Produces warnings about what a load test could not detect, and about results that the store did not cause. Pure."""
 
 from __future__ import annotations
 
@@ -12,22 +12,25 @@ from dkv_harness.results.record import Affects, Caveat
 from dkv_harness.runtime.node_names import listed
 
 INSTANCES_MAX = 250
-"""The maximum number of fleet instances in one Locust process that causes no warning.
+"""The test warns if one Locust process runs more than this many ``FleetUser`` instances.
 
-The instances process a change one after the other, in about 0.1 ms each. Beyond this number, the last instance waits
-several times as long for Locust as for the store.
+The instances in a process handle a change one after the other, in about 0.1 ms each. With more of them, the last
+instance would wait several times as long for Locust as for the store.
 """
 SILENCE_S_MIN = 2.0
-"""The minimum time for which a user must have reported no request to cause a warning.
+"""The test warns about a user that has been in a task for at least this long without reporting a request.
 
-For a shorter time, the user is probably just waiting for an ordinary answer.
+If the time is shorter, the user is probably just waiting for an ordinary answer.
 """
 OUTLIVED_S_MIN = 3.0
 """A key that has outlived its TTL by less is probably about to expire."""
 WATCHERS_AGE_S_MAX = 3
-"""The maximum age of a node's watcher count that is still used. An older count may predate the previous event."""
+"""The maximum age of a node's count of open watches for the count to be used.
+
+An older count may be from before the previous test event, which may have moved watches to other nodes.
+"""
 _HIDDEN_FAULTS = ("pause", "isolate")
-"""The events that leave a node's connections open, so that its watchers must notice them by themselves."""
+"""The faults that leave a node's connections open. A client that watches that node must detect them by itself."""
 
 
 def of_instances(instances: int, processes: int) -> Iterator[Caveat]:
@@ -52,7 +55,10 @@ def of_expiries(outlived_s: Sequence[float]) -> Iterator[Caveat]:
 
 
 def of_watchers(windows: Sequence[EventWindow], watchers: Mapping[str, Mapping[int, float]]) -> Iterator[Caveat]:
-    """Warn of each event that paused or isolated only nodes without watchers. ``watchers`` is as in ``Timeline``."""
+    """Yield a warning for each test event that paused or isolated only nodes that had no open watches.
+
+    ``watchers`` maps each node to its number of open watches in each second.
+    """
     for number, window in enumerate(windows):
         if not window.command.startswith(_HIDDEN_FAULTS) or not window.nodes or window.error:
             continue
@@ -77,8 +83,9 @@ def of_left_out(windows: Sequence[EventWindow]) -> Iterator[Caveat]:
 
 
 def of_silent_users(ledger: Ledger) -> Iterator[Caveat]:
-    """Warn of each user class whose users were within a task at the test's end, and had reported no request
-    for long.
+    """Yield a warning for each user class with a user that seemed to hang when the test ended.
+
+    Such a user was inside a task, and had reported no request for a long time.
     """
     longest_s: dict[str, float] = {}
     for users in ledger.users.values():

@@ -1,4 +1,6 @@
-"""Finds the broken guarantees that fail a test, whatever events it had. Pure."""
+"""Turns broken guarantees, such as a missed watch event, into reasons to fail a test. Injected faults do not excuse
+them. Pure.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +16,10 @@ from dkv_harness.results.event_costs import EventWindow
 
 
 def reasons(breaches: Counter[Breach], terms: Sequence[Term], windows: Sequence[EventWindow]) -> Iterator[Reason]:
-    """Yield a failure reason for each combination of request name and code among the broken guarantees.
+    """Yield one reason to fail the test for each (request name, failure code) in ``breaches``, the broken guarantees.
 
-    A lost key or lock is skipped if a requirement term covers it, because that term alone then decides.
+    A lost key or lock is skipped if ``--dkv-require`` (``terms``) has a limit on those failures. That limit then
+    decides instead.
     """
     counts = Counter[tuple[str, str]]()
     first: dict[tuple[str, str], int] = {}

@@ -1,7 +1,7 @@
-"""Evaluates a requirement separately in each event window of a test, to show where it is missed. Pure.
+"""Evaluates ``--dkv-require`` separately for each event of a test, to show during which events it was missed. Pure.
 
-These results do not affect the verdict. A term is evaluated from the window's row in the table of events if that row
-has the needed value, and otherwise from the individual requests.
+These results do not affect the verdict. Each limit is checked against the event's row in the table of events, if that
+row has the needed value. Otherwise the value is computed from the individual requests.
 """
 
 from __future__ import annotations

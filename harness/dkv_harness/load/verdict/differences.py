@@ -1,7 +1,10 @@
-"""``compare`` names every difference between the load that was asked for and the load that was observed. Pure.
+"""``compare`` lists the differences between the requested load and the load that was really generated. Pure.
 
-A difference is a warning. It fails a test only if that test has a requirement, and its load ended early. Two more
-checks need the requests themselves, and are in ``judging``: whether the rate was kept, and whether each event had load.
+A difference is normally just a warning. It fails the test only if the load ended early in a test that has a
+requirement.
+
+Two related checks are in ``judging``, because they need the individual requests: whether the rate was kept, and whether
+there was load during each event.
 """
 
 from __future__ import annotations
@@ -19,8 +22,10 @@ EARLY_S = 1.0
 TIME_SHARE_MAX = 0.02
 """The measured time may differ from ``--run-time`` by this share without a warning, or by EARLY_S if that is more."""
 LOST_S_MAX = 1.5
-"""The load that a closed loop may lose, in seconds of full load, or 1 % of the test if that is more. It allows for one
-of two workers dying and its users being moved to the other.
+"""The amount of missing load that a test without a fixed rate tolerates, in seconds of its full load.
+
+In a long test, the tolerance is 1 % of the duration if that is more. The value allows for one of two workers dying and
+its users being moved to the other.
 """
 KEYS_SHARE_MIN = 0.9
 """The test warns if the store has less than this share of the keys that the test uses.
@@ -68,7 +73,7 @@ def compare(record: LoadRecord) -> list[Difference]:
 
 
 def at_start(record: LoadRecord) -> list[Difference]:
-    """Return the flags that have no effect, which is known before the load."""
+    """Return a ``Difference`` for each given flag that will have no effect. That is known before the load starts."""
     return [*_of_flags(record.asked, record.observed)]
 
 
@@ -188,10 +193,9 @@ def _why_shorter(run_time_s: float, observed: Observed) -> str:
 
 
 def _of_idle_users(asked: Asked, observed: Observed) -> Iterator[Difference]:
-    """Yield a difference if the users ended before the test did.
+    """Yield a ``Difference`` if all Locust users stopped before the test's end.
 
-    They are expected to run until the end only if the test has a run time, and the locustfile does not decide
-    otherwise.
+    The check applies only to a test with a run time. It is skipped if the locustfile itself ended the test.
     """
     if not asked.run_time_s or asked.shape or asked.has_events or observed.ending is Ending.LOCUSTFILE:
         return
@@ -222,9 +226,9 @@ def _of_keys(asked: Asked, observed: Observed) -> Iterator[Difference]:
 
 
 def _of_pacing(asked: Asked, observed: Observed) -> Iterator[Difference]:
-    """Yield a difference if the requested rate or load shape did not control some user classes.
+    """Yield a ``Difference`` if some user classes did not follow the requested rate or load shape.
 
-    Users that send only through a client of their own never wait for the pacer, and so keep their own pace.
+    For example, a user that sends only through its own client bypasses dkv's pacer, and so sends at its own rate.
     """
     if not observed.paced_classes:
         return

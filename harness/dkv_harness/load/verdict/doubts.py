@@ -1,7 +1,7 @@
-"""Warns of requirement terms about events whose result is not trustworthy. Pure.
+"""Warns if the result of a ``--dkv-require`` limit on events, such as ``stall<1s``, is not trustworthy. Pure.
 
-A term may have held only because too few requests tested it, or may have been missed because the machine was
-overloaded.
+A limit may have been met only because too few requests tested it. Or it may have been missed only because the machine
+was overloaded.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from dkv_harness.results.request_log import Request
 def of_terms(
     findings: Sequence[Finding], ledger: Ledger, waiting: list[Request], costs: Sequence[Cost], unused_cluster: str
 ) -> Iterator[str]:
-    """Yield a warning for each term about events that held, but that had too few requests to be really tested.
+    """Yield a warning for each ``--dkv-require`` limit on events that was met, but with too few requests to prove it.
 
-    ``waiting`` has the open requests, and ``unused_cluster`` is as in ``Happened``.
+    ``waiting`` has the unanswered requests. ``unused_cluster`` describes the period in which the application sent the
+    cluster no request, or is "".
     """
     terms = [finding.term for finding in findings if finding.held and finding.term.event is not None]
     if terms and unused_cluster:
@@ -47,7 +48,9 @@ def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
 
 
 def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) -> Iterator[str]:
-    """Yield a warning if a stall as long as the term's limit would have fitted between two requests."""
+    """Yield a warning if requests were so far apart that a stall as long as ``term`` allows could have gone
+    unnoticed.
+    """
     gaps_ms = [
         (stalls.unobserved_s(ordered, cost.window.at_s, cost.window.to_s) * 1e3, number)
         for number, cost in enumerate(costs)

@@ -1,8 +1,9 @@
-"""Decides which failed requests are not excused, and so fail the test. Pure.
+"""Decides which failed requests make the whole test fail. Pure.
 
-A failure is excused in only two cases. Either a requirement term covers it, or it follows a deliberate event (listed or
-manual) and the failures then stop. It does not matter whether the event's fault was removed, since a cluster with a
-dead node should still serve.
+A failed request is tolerated ("excused") in only two cases. The first is that ``--dkv-require`` sets a limit on such
+failures. The second is that it follows a deliberate event, such as an injected fault, and the failures then stop.
+
+The failures must stop even if the fault is never removed, because a cluster with a dead node should still serve.
 """
 
 from __future__ import annotations
@@ -27,12 +28,14 @@ UNANSWERED_S = 2.0
 UNKNOWN_NAME_S = 10.0
 """Thresholds for counting an unanswered request as failed.
 
-It must be older than UNANSWERED_S. It must also be older than twice the slowest answer, or the longest stream pause, of
-requests with the same name. If no request with that name was ever answered, the name may just be slow, so the request
-gets half of the test's duration, up to UNKNOWN_NAME_S. A request of dkv's own users also gets its whole timeout.
+The request must be older than UNANSWERED_S. It must also be older than twice the longest wait seen for its request
+name, whether for an answer or for the data of a stream.
+
+If no request with that name was ever answered, such requests may just be slow. The request then gets half of the test's
+duration, but at most UNKNOWN_NAME_S. A request of dkv's own users also gets at least its whole timeout.
 """
 RECONNECT_S = 1.0
-"""Failures are still attributed to a change of the cluster for this long after that change is over."""
+"""How long failures are still blamed on a change of the cluster, such as an election, after that change has ended."""
 ENDED_S_MIN = 0.5
 ENDED_GAPS = 2
 """Thresholds for deciding that a series of failures has ended.
@@ -42,10 +45,11 @@ series.
 """
 CHANCE_TO_FAIL = 0.001
 CHANCE_TO_WAIT = 0.05
-"""Probability thresholds for a request name that has not been sent again since its last failure.
+"""Probability thresholds for deciding that users have given up on a request name after it failed.
 
-Such a name may just be rare. If the probability of that is below CHANCE_TO_FAIL, the users are taken to have given up
-on the request. If it is below CHANCE_TO_WAIT, the load continues after the last listed event to find out.
+They apply if the name was not sent again after its last failure. That may be chance, if the name is rare. If the
+probability of such chance is below CHANCE_TO_FAIL, the users are assumed to have given up. If it is below
+CHANCE_TO_WAIT, the load continues after the last event to see whether the name is sent again.
 """
 
 
@@ -71,10 +75,11 @@ class Count(NamedTuple):
 
 
 def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[tuple[Row, Request]]:
-    """Yield each open request with its ``Row``. A request that has waited too long gets the failure code UNANSWERED.
+    """Yield each unanswered request, paired with the ``Row`` that says how its kind of request is counted.
 
-    The time limits are derived only from the measured interval, so that a slow answer after the last listed event does
-    not excuse the requests that hang.
+    A request that has waited too long gets the failure code UNANSWERED. What counts as too long is derived from the
+    answers in the measured interval only. Otherwise one slow answer after that interval could raise the limit and hide
+    requests that hang.
     """
     window = ledger.measured.window
     log = ledger.measured.log
@@ -120,7 +125,9 @@ def with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window,
 
 
 def are_undecided(ledger: Ledger, events: Disturbances, plan: Plan, before_s: float) -> bool:
-    """Whether a user still waits for a request from before ``before_s`` that is too young to have failed."""
+    """Whether a request that began before ``before_s`` is still unanswered, but has not waited long enough to count as
+    failed.
+    """
     awaited_s = {wait.began_s for users in ledger.users.values() for wait in users.open if wait.began_s < before_s}
     return any(each.began_s in awaited_s and not each.code for _, each in open_requests(ledger, events, plan))
 
@@ -134,7 +141,10 @@ def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
 def lasting(
     ledger: Ledger, events: Disturbances, plan: Plan, windows: Sequence[EventWindow], chance: float = CHANCE_TO_FAIL
 ) -> Count:
-    """Count the failures that have followed an event and have not ended, and that no term counts."""
+    """Count the failed requests that followed a test event and were still occurring when the test ended.
+
+    Failures for which ``--dkv-require`` sets a limit are left out.
+    """
     numbers = {term.event for term in plan.terms if term.measure == FAILURES and not term.name}
     if numbers & {None, EACH_EVENT}:
         return Count()
@@ -156,29 +166,33 @@ def lasting(
 
 
 def _unanswered_at(ledger: Ledger, events: Disturbances, plan: Plan) -> list[float]:
-    """For each unanswered request that counts as failed, return the earliest time at which it could count so.
+    """For each request that counts as failed for lack of an answer, return its start time plus UNANSWERED_S.
 
-    Requests whose failures a requirement term covers are left out.
+    That is the earliest time at which it could have counted as failed. Requests are left out if ``--dkv-require`` sets
+    a limit on their failures.
     """
     found = open_requests(ledger, events, plan)
     return [each.began_s + UNANSWERED_S for row, each in found if each.code and not row.has_term]
 
 
 def _of_last_change(failed_s: Sequence[float], events: Disturbances) -> Sequence[float]:
-    """Return the last series of failure times: those that no completed change of the cluster separates from the last.
+    """Return the times in ``failed_s`` that belong to the last series of failures.
 
-    This keeps the time between two events from being counted as a gap between failures.
+    A series is cut wherever a change of the cluster, such as a command or an election, was completed. Otherwise the
+    calm time between two test events would count as a gap within one series.
     """
     from_s = max((at_s + RECONNECT_S for at_s in events.over_s if at_s + RECONNECT_S < failed_s[-1]), default=-math.inf)
     return failed_s[bisect_right(failed_s, from_s) :]
 
 
 def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool:
-    """Whether the failures at the times ``failed_s`` have stopped. They are of writes if ``writes``, else of reads.
+    """Whether a series of failed requests has stopped.
 
-    One later success does not prove that, because only one route or one application process may be broken. So at least
-    one of the request names that failed must have succeeded since. A name that never succeeded is ignored, since it may
-    be a URL that was requested only once.
+    ``failed_s`` has the times of the failures, and ``writes`` says whether they were writes or reads.
+
+    A later success of just any request is not enough, because only one URL or one application process may be broken. So
+    at least one of the request names that failed must have succeeded since. A name that never succeeded is ignored,
+    because it may be a URL that was requested only once.
     """
     answered_s = _last_s(window, writes, has_failed=False)
     last_failed_s = _last_s(window, writes, has_failed=True)
@@ -195,14 +209,15 @@ def given_up(window: Window) -> list[str]:
 
 
 def _given_up_at(window: Window, writes: bool, chance: float) -> dict[str, float]:
-    """Return the time of the last failure of each request name that the users seem to have given up on.
+    """Map each request name that users seem to have stopped sending after a failure to the time of its last failure.
 
-    Users that back off or stop cause no more failures, although their route is dead. So this looks for names that
-    succeeded often before their last failure, and never after it.
+    Users that back off or stop cause no more failures, even though the request would still fail. So this looks for
+    names that succeeded often before their last failure, and never after it.
 
-    If a name were sent evenly, each success would precede that failure with a probability equal to the share of the
-    test that had passed by then. A name is returned if the probability that all its successes did is below ``chance``
-    divided by the number of names that failed. Without that division, one of many rare names would qualify by accident.
+    Suppose that a name is sent evenly over the test, and last failed after the fraction p of the test's duration. The
+    probability that all of its n successes came before that failure is then p ** n. The name is returned if that is
+    below ``chance`` divided by the number of names that failed. Without the division, one of many rare names would
+    qualify by accident.
     """
     answered_s = _last_s(window, writes, has_failed=False)
     failed_s = _last_s(window, writes, has_failed=True)

@@ -1,6 +1,7 @@
-"""``judge`` turns a test's ledger, events and requirement into its ``Verdict``. Pure.
+"""``judge`` computes a load test's ``Verdict`` from its request counts, its events and its requirement. Pure.
 
-A test passes only if the requested load was generated, every failure is excused, and all requirement terms hold.
+A test passes only if the requested load was generated and all limits of ``--dkv-require`` were met. Every failed
+request must also be tolerated by the rules in ``failures``.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ from dkv_harness.results.load_record import LoadRecord
 from dkv_harness.results.record import Affects, Caveat
 
 SLEPT_S_MIN = 1.0
-"""The minimum time for which a machine must have been suspended for that to be reported.
+"""A suspension of the machine is reported only if it lasted at least this long.
 
-A smaller value could be just the delay between reading the two clocks that are compared.
+It is detected by comparing two clocks, and a smaller difference could be just the delay between reading them.
 """
 ALLOW = "a term such as failures<1% in --dkv-require allows some"
 NO_EVENTS = Disturbances()
@@ -46,13 +47,15 @@ class Happened:
     """What happened in a test besides its requests."""
 
     windows: Sequence[EventWindow] = ()
-    """The quiet window, those of the listed events, and then all others."""
+    """The time windows of the test: first the baseline (quiet) window, then those of ``--dkv-events``, then those of
+    other events.
+    """
     events: Disturbances = NO_EVENTS
     history: Check | None = None
     """The linearizability verdict on the recorded clients, if there were any."""
     steps: Sequence[Step] = ()
     lost_users_s: float = 0
-    """The load lost to silent workers, in seconds of full load."""
+    """The load that was not generated because workers stopped reporting, in seconds of the test's full load."""
     requests_by_locust: int = 0
     """The number of requests in Locust's own statistics. It includes those logged without Locust's
     ``request`` event.
@@ -60,11 +63,15 @@ class Happened:
     troubles: Sequence[Reason] = ()
     """The reasons for failing the test that do not depend on the requests, such as a node's crash."""
     own_exit_code: int | None = None
-    """The exit code that the locustfile has set. Without a list of events, 0 excuses the failures that Locust saw."""
+    """The exit code that the locustfile has set, or None.
+
+    In a test without ``--dkv-events``, the code 0 means that the failed requests in Locust's statistics do not fail the
+    test.
+    """
     load: LoadRecord | None = None
     """The load that was asked for and observed."""
     unused_cluster: str = ""
-    """A phrase that names the period in which the application is known to have sent the cluster no request.
+    """Text that names a period in which the application under load certainly sent no request to the cluster.
 
     It is "" if the application did send a request, or may have.
     """
@@ -72,9 +79,11 @@ class Happened:
     given_up: str = ""
     """Why the requested load could not be generated, if that caused the test to be aborted before its events."""
     proxy: str = ""
-    """The address of the balancer that was named, if any."""
+    """The address of the load balancer that the user gave as the test's target, or ""."""
     unapplied: Sequence[str] = ()
-    """The warnings that were logged, such as on a skipped setting or an edit that was undone."""
+    """Warnings about settings that did not take effect, such as an ignored line in ``locust.conf`` or a rejected edit
+    in the web UI.
+    """
     has_cluster: bool = False
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
@@ -193,7 +202,7 @@ def _of_sleep(slept_s: float) -> Iterator[str]:
 
 
 def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
-    """Yield a warning if redirects have led requests around the balancer that was named."""
+    """Yield a warning if requests bypassed the load balancer ``proxy`` by following the nodes' redirects."""
     answered = ledger.timeline.shares.total()
     around = answered.total() - answered[proxy]
     if proxy and around:
@@ -201,10 +210,11 @@ def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
-    """Return the requirement terms about the whole test that were missed at the moment when the list of events ended.
+    """Return the whole-test limits of ``--dkv-require`` that were violated when the last event of ``--dkv-events``
+    ended.
 
-    The load continues while open requests are awaited, and those extra requests could bring the share of failures below
-    its limit.
+    The load continues after that moment while unanswered requests are awaited. Those extra requests could dilute the
+    share of failures until it passes, so the limits are checked at that moment too.
     """
     if ledger.at_list_end is None:
         return {}
@@ -235,7 +245,9 @@ def _as_reason(difference: Difference) -> Reason:
 
 
 def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
-    """Yield a reason for the failures that neither an event nor a term allows."""
+    """Yield reasons to fail the test for failed requests that no test event explains and ``--dkv-require`` does not
+    allow.
+    """
     before = failures.before_events(ledger.measured, happened.events, plan)
     # The list's faults are taken back after the stop, so what recovers only then has not recovered from them.
     ledgers = (ledger, ledger.at_stop) if plan.events else (ledger,)
@@ -259,9 +271,10 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
 
 
 def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
-    """Whether the requirement allows the failures that occurred before the first event.
+    """Whether ``--dkv-require`` allows ``failed`` failures among the ``requests`` that came before the test's first
+    event.
 
-    A term that applies to each event treats the time before the first event as one more event.
+    A limit that applies to each event is applied to this period too.
     """
     terms = [term for term in plan.terms if term.measure == FAILURES and not term.name and not term.event]
     if any(term.event is None for term in terms):
@@ -292,7 +305,9 @@ def _allowed_failures(ledger: Ledger, verdict: Verdict, happened: Happened, code
 
 
 def _covers_all(term: Term, window: Window) -> bool:
-    """Whether a term on the whole test has counted every failure."""
+    """Whether ``term`` is a whole-test limit that applies to all failed requests in ``window``, of which there must be
+    some.
+    """
     latencies = window.latencies
     return term.event is None and latencies.failure_count(term.name) == latencies.failure_count() > 0
 
@@ -300,7 +315,7 @@ def _covers_all(term: Term, window: Window) -> bool:
 def _has_requests(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> bool:
     """Whether the test had any load: a request ended, or a streamed response delivered data.
 
-    Locust's own count also includes ``measure`` blocks that it has interrupted, and those do not count here.
+    Locust also counts a ``measure`` block that it interrupted by stopping the user. Such blocks do not count here.
     """
     if plan.events:
         return any(cost.requests for cost in costs)

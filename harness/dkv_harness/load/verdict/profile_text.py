@@ -39,7 +39,10 @@ def unseen(profile: Profile) -> str:
 
 
 def tails(result: Result) -> dict[str, dict[str, str]]:
-    """Return the columns of each node's p99 of reads and of writes. A column without values is left out."""
+    """Return two table columns, the p99 latency of reads and of writes, each with a value for each node.
+
+    A column without any value is left out.
+    """
     columns: dict[str, dict[str, str]] = {}
     for name, node in result.nodes.items():
         for title, requests in (("read p99", node.reads), ("write p99", node.writes)):
@@ -66,7 +69,9 @@ def node_table(profile: Profile) -> list[list[str]]:
 
 
 def machine_lines(profile: Profile) -> list[str]:
-    """Return a line on Locust and one on its machine, after one on each container with a CPU quota."""
+    """Return lines on resource usage: one for each container with a CPU quota, one for Locust, and one for Locust's
+    machine.
+    """
     quotas = {name: (node.quota, node.quota_throttled) for name, node in profile.nodes.items()}
     quotas["Locust"] = profile.locust_quota, profile.locust_quota_throttled
     return [

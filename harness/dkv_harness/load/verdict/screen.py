@@ -1,4 +1,4 @@
-"""Fits what dkv prints of a passing test on one screen, by leaving out what matters least. Pure."""
+"""Shortens the output of a passing test to one screen, by leaving out the least important lines. Pure."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ FLEET_LINES_MAX = 2 * LINES_MAX
 It is larger than LINES_MAX, because the tables by request name are the main result of such a test.
 """
 EVENT_LINES_MAX = LINES_MAX // 4
-"""The maximum number of listed events for which a progress line is printed as each event finishes.
+"""If a test has at most this many events, it prints a full progress line as each event finishes.
 
-Together with their rows in the table of events, those lines fill half of the screen.
+That many progress lines and that many rows in the table of events together fill half of the screen.
 """
 MORE = "this summary is shortened to one screen; --dkv-out saves all results"
 

@@ -45,18 +45,20 @@ def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[Event
 
 
 def silences(ledger: Ledger) -> list[Request]:
-    """Return an open request for each user that has a client of its own and is within a task.
+    """Return a stand-in ``Request`` for each user that is inside a task and uses a client that dkv cannot track.
 
-    The request stands for the time in which that user has reported nothing.
+    It is marked as unanswered, and covers the time since the user last reported a request.
     """
     return [ledger.as_open_request(wait) for wait in ledger.silent]
 
 
 def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
-    """Return ``row`` with the waits that overlap its window added as stalls.
+    """Return ``row`` of the table of events, with each of ``waits`` that overlaps its window counted as a stall.
 
-    A wait that has ended counts only from the start of the window. If a request stayed unanswered, the recovery time
-    becomes infinite: a hanging user sends no more slow requests, which would otherwise look like a recovery.
+    A finished wait counts only from the start of the window.
+
+    If a request of the row was never answered, the recovery time is set to infinity. A user that hangs sends no further
+    slow requests, so the latencies alone would wrongly suggest a recovery.
     """
     from_s = row.window.from_s
     to_s = row.window.to_s or 0

@@ -1,6 +1,7 @@
 """The ``Verdict`` on a load test, with its result record, its printed tables and its exit code. Pure.
 
-Its ``reasons`` alone decide. The terminal, the exit code, the pages and the kept files all show them.
+Only its ``reasons`` decide whether the test has failed. The terminal output, the exit code, the HTML pages and the
+saved files are all based on them.
 """
 
 from __future__ import annotations
@@ -43,7 +44,11 @@ CLOSED_LOOP = "users wait for their answers, so they send less during a stall: s
 
 
 class Cause(Enum):
-    """The kinds of reasons for which a test fails. Each value begins with the subject of its ``MISSED`` output line."""
+    """The kinds of reasons for which a test fails.
+
+    Each value is a pair whose first element starts the printed line. For example, CRASH is printed as ``cluster MISSED:
+    …``.
+    """
 
     CRASH = "cluster", auto()
     STOPPED_EARLY = "test", auto()
@@ -66,7 +71,11 @@ class Cause(Enum):
 
 
 class Reason(NamedTuple):
-    """One reason why a test has failed. ``heading`` replaces the usual beginning of its line."""
+    """One reason why a test has failed.
+
+    It is printed as a line such as ``requests MISSED: <detail>``. If ``heading`` is set, it replaces the text before
+    the colon.
+    """
 
     cause: Cause
     detail: str
@@ -126,7 +135,10 @@ class Verdict:
 
     @property
     def shown(self) -> Window:
-        """The window whose requests are reported. After a search, it is the highest step that held."""
+        """The measurement window whose requests are reported.
+
+        With ``--dkv-find-limit``, it is that of the highest rate that met the requirement.
+        """
         return self._shown_step.window if self.steps else self.window
 
     @property
@@ -192,8 +204,8 @@ class Verdict:
         return 0 if self.held else self.code_on_error or 1
 
     def figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[str]:
-        """Return the lines about the test as a whole as plain strings: those of ``ranked_figures``, without their
-        ranks.
+        """Return the lines that summarise the whole test. They are those of ``ranked_figures``, without the display
+        priorities.
         """
         return [line.text for line in self.ranked_figures(cluster, shares, rate_varies=rate_varies)]
 
@@ -234,7 +246,9 @@ class Verdict:
         return found + profile_text.terminal_lines(result)
 
     def table(self, zero_s: float) -> list[str]:
-        """Return the lines of the table of events as plain strings: those of ``ranked_table``, without their ranks."""
+        """Return the lines of the table of events. They are those of ``ranked_table``, without the display
+        priorities.
+        """
         return [line.text for line in self.ranked_table(zero_s)]
 
     def ranked_table(self, zero_s: float) -> list[Line]:
@@ -264,7 +278,9 @@ class Verdict:
 
     @property
     def met(self) -> list[str]:
-        """The lines of what was checked and has held: the recorded history, the terms, and allowed failures."""
+        """The output lines for the checks that passed: linearizability, the limits of ``--dkv-require``, and tolerated
+        failures.
+        """
         held = verdict_lines([finding for finding in self.findings if finding.held])
         if self.history is not None and self.history.validity is Validity.VALID:
             held.insert(0, f"recorded clients: {self.history.sentence}")

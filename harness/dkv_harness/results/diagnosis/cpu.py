@@ -36,8 +36,10 @@ def saturated_node(nodes: Nodes) -> Diagnosis | None:
 
 
 THROTTLED_SHARE_MIN = 1 / 3
-"""A node that is throttled for this share of the time is short of CPU too. Its mean use can be well below its limit,
-as when it leads for only a part of the test.
+"""A node counts as short of CPU if it is throttled for at least this fraction of the time.
+
+That can happen even if its mean CPU use is well below its limit, for example if it is the leader for only a part of the
+test.
 """
 
 
@@ -60,9 +62,10 @@ have used QUOTA_USED_SHARE_MIN of the quota. Otherwise other programs in the con
 
 
 def container_quota(profile: Profile, least_share: float = QUOTA_THROTTLED_SHARE_MIN) -> Diagnosis | None:
-    """Return a diagnosis if a container's CPU quota throttled the test for ``least_share`` of the time, or else None.
+    """Return a diagnosis that blames a container's CPU quota, or None.
 
-    The cause is the nodes' CPU if they run in that container, and otherwise the load generator.
+    The quota must have throttled the test's processes for at least the fraction ``least_share`` of the time. The cause
+    is reported as the nodes' CPU if the nodes run in that container, and otherwise as the load generator.
     """
     confined = [node for node in profile.nodes.values() if (node.quota_throttled or 0) >= least_share]
     is_locust_confined = (profile.locust_quota_throttled or 0) >= least_share
@@ -87,10 +90,10 @@ def container_quota(profile: Profile, least_share: float = QUOTA_THROTTLED_SHARE
 
 TAIL_THROTTLED_SHARE_MIN = 0.02
 TAIL_THROTTLED_MS_MAX = 300.0
-"""Thresholds for blaming a latency tail on light CPU throttling, below THROTTLED_SHARE_MIN.
+"""Thresholds for blaming the slowest requests on occasional CPU throttling (less than THROTTLED_SHARE_MIN of the time).
 
-The slow requests must be about as rare as the throttling, and must take no longer than TAIL_THROTTLED_MS_MAX, which is
-three periods of a CPU quota.
+The fraction of requests that are slow must be about the fraction of time that was throttled. Those requests must also
+take at most TAIL_THROTTLED_MS_MAX, which is three periods of a CPU quota.
 """
 
 

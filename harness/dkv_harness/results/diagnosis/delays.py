@@ -20,16 +20,18 @@ from dkv_harness.results.causes import (
 
 LATENCY_SHARE_MIN = 1 / 3
 DELAY_MS_MIN = 1.0
-"""Thresholds for blaming the disk or the network.
+"""Thresholds for blaming the latency on the disk or the network.
 
-Its mean delay must be at least DELAY_MS_MIN, and at least LATENCY_SHARE_MIN of the latency. That share is below a half
-because a write often waits twice: for the running fsync and for its own, or for the trip to the leader and for the
-replication.
+The mean fsync or round trip time must be at least DELAY_MS_MIN. It must also be at least the fraction LATENCY_SHARE_MIN
+of the latency.
+
+That fraction is below a half because a write often waits twice. On the disk, it waits for the fsync in progress and
+then for its own. On the network, it travels to the leader and is then replicated.
 """
 DELAY_LAGS_MIN = 2
-"""A disk or network delay is blamed only if it is at least this many times the lag of the nodes' event loops.
+"""A mean fsync or round trip time is blamed only if it is at least this many times the lag of the nodes' event loops.
 
-A node that is short of CPU inflates both measurements alike.
+Otherwise the real cause may be a lack of CPU, which increases both measurements alike.
 """
 LATENCY_FACTOR_MAX = 1.5
 """Requests cannot have waited for a delay that is so many times their latency."""
@@ -66,16 +68,18 @@ def long_delay(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
 
 
 FAULT_DELAY_FACTOR = 10
-"""Under a known fault, a mean disk or network delay explains a latency unless it is this many times that latency.
+"""An upper bound for blaming the latency on a known fault that slows the disk or the network.
 
-At 20 % packet loss, the factor is about 3.
+The mean fsync or round trip time must be less than this many times the latency. It may well exceed the latency: at 20 %
+packet loss, it is about 3 times as long.
 """
 
 
 def active_fault(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
-    """Return a diagnosis if a known fault slows the disk or the network, and its mean delay shows that. Else None.
+    """Return a diagnosis that blames a known fault of the disk or the network, or None.
 
-    Lost messages delay some round trips far more than others, so the mean delay need not be close to the latency.
+    The mean fsync or round trip time must confirm that the fault has an effect. That mean need not be close to the
+    requests' latency, because packet loss delays some round trips far more than others.
     """
     slowed = slow.waits_for & {fault.slows for fault in profile.faults}
     nodes = _nodes_of(profile, slow)
@@ -122,16 +126,16 @@ def _delays(nodes: Sequence[NodeProfile]) -> Iterator[tuple[float, Limiter]]:
 
 
 def _typical_ms(times_ms: Iterable[float | None]) -> float:
-    """Return the upper median of the nodes' times, within which a majority of them is done, or 0 if no time
-    is known.
+    """Return the upper median of the nodes' times, or 0 if no time is known.
+
+    That is the time within which a majority of the nodes has finished.
     """
     return median_high([time_ms for time_ms in times_ms if time_ms is not None] or [0.0])
 
 
 def _common_ms(times_ms: Iterable[float | None]) -> float:
-    """Return the minimum of the leaders' times, or 0 if no time is known.
+    """Return the minimum of the leaders' round trip or fsync times, or 0 if no time is known.
 
-    The minimum is used because a leader that was paused, and then replaced, has counted the pause in its round trips
-    and perhaps in an fsync.
+    The minimum is used because a former leader may have been paused. Its measurements would then include the pause.
     """
     return min((time_ms for time_ms in times_ms if time_ms is not None), default=0.0)

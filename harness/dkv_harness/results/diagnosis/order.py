@@ -84,10 +84,10 @@ def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, 
 
 
 def _needed_nodes(profile: Profile, slow: SlowRequests) -> Nodes:
-    """Return the nodes that the slow requests wait for.
+    """Return the nodes on which the latency of the slow requests depends.
 
-    They are the nodes that answered them. For requests that need other nodes too, the leaders and the least throttled
-    majority are added.
+    Those are the nodes that answered the requests. If the requests also wait for other nodes, as writes do, the result
+    includes the leaders too, and a majority made of the least throttled nodes.
     """
     if not slow.answered_by:
         return profile.nodes

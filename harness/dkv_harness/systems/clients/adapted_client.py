@@ -20,15 +20,15 @@ FAILURES = (NotApplied, Unknown, OSError, EOFError)
 ROUND_PAUSE_S = 0.05
 """The pause after a round in which every node has refused, as happens during an election."""
 ATTEMPT_S = 1.0
-"""The time limit for connecting to one node, or for reading from it, before the next node is tried.
+"""The time that a client spends on connecting to one node, or on a read there, before it tries the next node.
 
-If half of the operation's remaining time is longer, that is the limit instead. A write that was already sent gets all
-the remaining time.
+The actual limit is the greater of this value and half of the operation's remaining time. A write that was already sent
+may use all the remaining time.
 """
 STAY_OPERATIONS = 32
-"""The number of operations after which a client moves to the next node.
+"""A client moves to the next node after this many operations.
 
-If clients moved after every operation, they would all soon be waiting at the one node that hangs.
+If clients moved after every operation and one node hung, they would all soon be stuck at that node.
 """
 STATUS_S = 1.0
 UNREACHABLE = "UNREACHABLE"
@@ -66,7 +66,11 @@ class AdaptedClient:
         return None if was_there is None else bool(was_there)
 
     async def in_transaction(self, body: Callable[[Transaction], Awaitable[T]], *, mutates: bool = True) -> T:
-        """Run ``body`` and commit (``adapter.Transactor``). Only a failed commit can have an unknown outcome."""
+        """Run ``body`` in a transaction and commit it. This implements ``adapter.Transactor``.
+
+        A failure before the commit certainly had no effect. Only a failure of the commit itself can have an unknown
+        outcome.
+        """
         is_committing = False
 
         async def act(connection: Connection) -> T:
@@ -105,8 +109,8 @@ class AdaptedClient:
     async def perform(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
         """Run ``act`` on a connection, and retry it at other nodes until the timeout.
 
-        If it ``mutates`` the store, it is retried only when it certainly had no effect. Otherwise it is also retried
-        after an unknown outcome.
+        If ``mutates`` is true, an attempt is retried only if it certainly had no effect. If ``mutates`` is false, an
+        attempt with an unknown outcome is retried too.
         """
         now = asyncio.get_running_loop().time
         deadline_s = now() + self._timeout_s

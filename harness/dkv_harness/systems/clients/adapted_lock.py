@@ -1,8 +1,9 @@
-"""``LockedRegisters`` is the client of the lock workload for systems with an adapter.
+"""``LockedRegisters`` is the client of the lock workload for systems that have an adapter.
 
-The registers are in the testbed's memory, and only the system's locks protect them (see ``dkv_lock``). A lock's lease
-cannot expire earlier than its TTL after it was requested, and a register is changed only within that time. So a slow
-holder causes no violation, but a system that grants a lock to two clients at once does.
+The workload changes registers in the testbed's own memory, protected only by the system's locks (see ``dkv_lock``).
+
+A client changes a register only within one TTL of requesting the lock, during which its lease cannot have expired. So a
+slow client never causes a violation. A violation means that the system granted a lock to two clients at once.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from dkv_harness.systems.clients.adapted_client import AdaptedClient
 from dkv_harness.systems.clients.dkv_lock import FencedRegisters
 
 WORK_S = 0.02
-"""The pause between reading a register and changing it.
+"""The pause between reading a register and changing it, while holding its lock.
 
-It is long enough for two simultaneous holders of a lock to overlap, at some tens of operations per second.
+If the system wrongly grants a lock to two clients, their operations must overlap for the checker to notice. This pause
+is long enough for that, and still allows some tens of operations per second.
 """
 TTL_S = 2
 """The TTL of a lock's lease, the shortest that etcd grants. If a release is lost, other clients wait this long."""
@@ -51,9 +53,9 @@ class LockedRegisters:
         await self._client.close()
 
     async def _change(self, key: str, value: str | None, expected: Version | None) -> tuple[Version, Version]:
-        """Change a register under its lock, and return the old and the new version.
+        """Change a register while holding its lock, and return the old and the new version.
 
-        The outcome is always known, whatever happens to the lock.
+        The register is in local memory. So it is always known whether it was changed, even if a lock operation fails.
         """
         try:
             held, asked_s = await self._client.lock(key, TTL_S)

@@ -36,7 +36,10 @@ class AdaptedWatches:
             yield changes
 
     async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
-        """Yield changes without end. The run's final phase stops the watcher, within its own time limit."""
+        """Yield the changes under ``prefix`` indefinitely.
+
+        It needs no timeout, because the run's final phase stops the watcher and has a time limit itself.
+        """
         after = 0
         for rotation in itertools.count(first):
             with suppress(*FAILURES, StopAsyncIteration):

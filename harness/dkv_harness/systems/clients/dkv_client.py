@@ -17,7 +17,10 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # The clients for transactions and for locks are subclasses.
 class DkvClient:
-    """An ``interfaces.Client`` for dkv. As for any user, dkv's client retries an operation under one request id."""
+    """The testbed's client (``interfaces.Client``) for dkv, which wraps dkv's Python client.
+
+    That client retries an operation with the same request id, just as it does in an application.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,10 @@ class DkvClient:
             raise as_outcome(error, self.node) from error
 
     def _hear(self, event: Event) -> None:
-        """Record which node answered, from an event of the client's history. An invocation event names no node."""
+        """Record which node answered, and at which revision, from a history event that dkv's client reports.
+
+        The event for the start of an operation has no node, and so clears the recorded node.
+        """
         self.node = None if event.node is None else self._name_of(event.node)
         self._revision = event.revision
 

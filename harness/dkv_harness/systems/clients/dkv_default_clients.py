@@ -1,8 +1,10 @@
-"""Tests dkv's Python clients as a program uses them: shared, and with their default settings.
+"""Tests dkv's Python clients the way an application uses them: shared between tasks, and with default settings.
 
-There is one shared ``AsyncClient`` and one shared blocking ``Client``. The testbed's other clients each have their own
-``AsyncClient`` with a short timeout. A shared client with the default timeout does more: it pipelines, learns which
-nodes are slow, asks a second node, and resends a write to a new leader. All of that has to be linearizable too.
+There is one shared ``AsyncClient`` and one shared blocking ``Client``. In contrast, the testbed's other clients each
+have a private ``AsyncClient`` with a short timeout.
+
+A shared client with the default timeout exercises more features. It pipelines requests, learns which nodes are slow,
+asks a second node, and resends a write to a new leader. The history must be linearizable with those features too.
 """
 
 from __future__ import annotations
@@ -52,10 +54,10 @@ class DefaultClients:
 
 
 class DefaultClient:
-    """An ``interfaces.Client`` that calls one of the shared clients.
+    """An ``interfaces.Client`` that sends its operations through one of the two shared dkv clients.
 
-    With ``blocks`` it calls the blocking client in a thread of its own, because the faults need the few threads of the
-    loop's default executor.
+    If ``blocks`` is true, it uses the blocking ``Client``, in a dedicated thread. It avoids the event loop's default
+    executor, because that has few threads and fault injection needs them.
     """
 
     def __init__(self, shared: DefaultClients, *, blocks: bool) -> None:

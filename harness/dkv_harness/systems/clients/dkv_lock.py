@@ -1,9 +1,12 @@
-"""The lock workload: registers in the testbed's own memory, protected only by locks of the system under test.
+"""The lock workload: clients change registers in the testbed's own memory, protected only by locks of the system under
+test.
 
-A change takes the lock that guards its register, reads the register, pauses, and then writes based on what it read. As
-long as one client at a time holds the lock, the history is linearizable. If two held it at once, one would overwrite a
-value that it has not seen, and the checker would find no valid order. Two holders rarely overlap in so short a pause,
-so ``dkv_harness.checker.leases`` also compares the lease periods that dkv has granted them.
+To change a register, a client takes its lock, reads it, pauses, and then writes a value based on what it read. If only
+one client at a time holds the lock, the history is linearizable. If two hold it at once, one overwrites a value that it
+has not seen, and the checker finds no valid order.
+
+The pause is short, so this would miss many overlaps. ``dkv_harness.checker.leases`` therefore also checks that the
+lease periods which dkv has granted do not overlap.
 """
 
 from __future__ import annotations
@@ -26,8 +29,8 @@ TTL_S = 1.0
 LOCKS = 4
 """The number of locks that all registers share.
 
-Because the locks are shared, a client that lags behind the plan and works on older registers still competes with the
-others.
+The workload keeps moving on to new registers, so a slow client may be working on older registers than the others. With
+shared locks, it still competes with them.
 """
 
 WORK_S = 0.005
@@ -80,9 +83,9 @@ class LockClient(DkvClient):
         return seen.value is not None
 
     async def _change(self, key: str, value: str | None, token: int | None) -> tuple[Version, Version]:
-        """Change a register under its lock, and return the old and the new version.
+        """Change a register while holding its lock, and return the old and the new version.
 
-        The outcome is always known, whatever happens to the lock afterwards.
+        The register is in local memory. So it is always known whether it was changed, even if releasing the lock fails.
         """
         done: tuple[Version, Version] | None = None
         try:

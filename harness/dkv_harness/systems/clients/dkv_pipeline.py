@@ -38,9 +38,10 @@ class DkvPipeliner:
         self._leader = ""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:
-        """Send the steps as one HTTP pipeline, usually to the leader, which relays the keys of other groups.
+        """Send the steps as one HTTP pipeline on one connection.
 
-        The outcome of a step without a reply stays unknown.
+        It usually goes to the leader, which forwards the requests for keys of other Raft groups. A step that gets no
+        reply has an unknown outcome.
         """
         nodes = self._addresses()
         target = Target(nodes[self._leader if self._leader in nodes and rng.random() < 0.8 else rng.choice([*nodes])])

@@ -28,18 +28,23 @@ from dkv_harness.systems.clients.rough_caller import Result, RoughCaller
 from dkv_harness.systems.clients.rough_http import MOMENT_S
 
 GRANT_TIMEOUT_S = 5.0
-"""How long a client waits for the answer to a lock request.
+"""How long a client waits for the reply to a lock request.
 
-It is longer than any injected pause, so that the late answer of a deposed leader is still received.
+It is longer than any injected pause of a node. So the client still receives the late reply of a leader that was paused
+and has been replaced.
 """
 OUTLASTING_SHARE = 0.01
-"""The share of lock holders that pause until their lock has expired. Each blocks all other clients for that time."""
+"""The fraction of lock holders that deliberately pause until their lock has expired.
+
+Each such holder blocks all other clients until then.
+"""
 RENEWING_SHARE = 0.3
 ASKING_AGAIN_SHARE = 0.2
 PATIENCE_S = 0.5
-"""The maximum time for which a lock holder waits for each answer in ``keep_asking``.
+"""In ``keep_asking``, a lock holder waits for a random time up to this long for each reply, and then closes the
+connection.
 
-An election takes longer, so some holders give up in each stage of an election.
+An election takes longer. So requests are abandoned at every stage of an election.
 """
 
 
@@ -163,7 +168,7 @@ class RoughLockClient(LockClient, RoughClient):
     async def _ask_as_waiter(self, name: str, holder: str, ttl_s: float, patience_s: float) -> None:
         """Request a lock with the ``wait`` parameter, and close the connection after ``patience_s``.
 
-        If the caller already holds the lock, giving up on this request must not make it lose the lock.
+        This tests that a client which already holds the lock does not lose it by abandoning such a request.
         """
         request = Request("PUT", f"/v1/locks/{quote(name)}?id={holder}&ttl={ttl_s:.3f}&wait={GRANT_TIMEOUT_S}")
         if result := await self._caller.ask_once(request, patience_s):

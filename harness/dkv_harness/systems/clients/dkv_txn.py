@@ -1,10 +1,11 @@
 """A client for dkv's transactions and scans, for the workloads ``store`` and ``txn``.
 
-``store`` uses transactions, scans and batches directly. ``txn`` uses registers that are each stored in three keys.
-Every write sets the three keys to one value in one transaction. A read takes them from one page of a scan, or from one
-batch. So the testbed's checks of registers also check transactions: if a transaction took effect in part, or a page
-mixed two states, a read would see different values. The read then returns those values joined, which is a value that
-was never written.
+``store`` uses transactions, scans and batches directly. ``txn`` stores each register in three keys. A write sets all
+three to the same value in one transaction. A read gets all three from one page of a scan, or from one batch.
+
+If a transaction was applied only in part, or a page mixed two states, a read sees different values in the three keys.
+It then returns them joined, which is a value that was never written. So the testbed's ordinary checks of registers also
+detect broken transactions.
 """
 
 from __future__ import annotations
@@ -57,9 +58,9 @@ class TxnClient(DkvClient):
         return await self._do(ask())
 
     async def batch(self, commands: Sequence[Sequence[str]]) -> list[list[Any]]:
-        """Send gets and writes as one batch, and return them with their results, both in the history's format.
+        """Send gets and writes as one batch, and return each command with its result. Both use the history's format.
 
-        A get whose answer was lost has no result, since it does not even say whether the key had a value.
+        A get whose answer was lost is returned without a result, because it is not even known whether the key existed.
         """
         results = list[list[Any]]()
         self.node = None
@@ -204,9 +205,11 @@ def _version(answer: Answer | DkvError) -> Version:
 
 
 def whole(found: Sequence[Version]) -> Version:
-    """Combine a register's parts: their value if they agree, or else all values joined, which no write produces.
+    """Combine the versions of a register's three keys into one version.
 
-    The revision is the first part's, since parts in different groups have different revisions.
+    If the keys have the same value, that is the result. Otherwise the values are joined, which gives a value that was
+    never written, so the checker reports it. The revision is that of the first key, because keys in different Raft
+    groups have different revisions.
     """
     if len({each.value for each in found}) == 1:
         return found[0]

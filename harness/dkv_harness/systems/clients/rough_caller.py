@@ -1,7 +1,8 @@
 """``RoughCaller`` sends a request over deliberately unreliable connections, and retries as dkv's manual prescribes.
 
-It relies only on the manual, and trusts every answer. So a request counts as not applied if each attempt was refused as
-``not_applied`` or was never sent completely. If the request takes effect nevertheless, the history check reveals that.
+It takes each reply at face value. So it records a request as not applied if every attempt was either refused as
+``not_applied`` or not sent completely. If such a request takes effect anyway, the check of the history finds a
+violation.
 """
 
 from __future__ import annotations
@@ -39,9 +40,10 @@ IMPATIENT_S = (0.01, 0.08)
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 TRUSTING_SHARE = 0.3
-"""The share of writes that are sent once to a follower, without an idempotency id, and awaited without disruption.
+"""The fraction of writes that are sent exactly once, to a follower, without an idempotency id.
 
-The follower alone is then responsible for completing the write.
+The client does not disrupt that connection, and waits for the reply. So the write tests whether the follower completes
+it without help from the client's retries.
 """
 ATTEMPTS_MAX = 8
 """The maximum number of attempts for one request. With this many, almost every request to a healthy cluster is
@@ -54,9 +56,9 @@ PAUSE_S = 0.02
 RESULTS = frozenset(
     {"KEY_NOT_FOUND", "CAS_MISMATCH", "PRECONDITION_FAILED", "TXN_FAILED", "LOCKED", "LOCK_LOST", "ANSWER_LOST"}
 )
-"""The error codes that are the final result of a request.
+"""The error codes that are the final result of a request, such as a failed compare-and-set.
 
-A retry would get the same error, so such an answer also settles the outcome of all earlier attempts.
+A retry would get the same error. So after such a reply, the outcome of earlier attempts is no longer unknown either.
 """
 
 
@@ -89,16 +91,18 @@ class RoughCaller:
         self._leader = ""
         self._mark = 0
         self.repeated_writes = 0
-        """How many writes were answered after an attempt that may have taken effect."""
+        """The number of writes that were retried after an attempt with an unknown outcome, and then got an answer."""
         self._connections: set[asyncio.Task[None]] = set()
         """The open connections, each of which ends within seconds."""
 
     async def ask(self, request: Request, timeout_s: float, *, needs_id: bool = False, waits: bool = False) -> Result:
         """Send a request, with retries, and return its answer. Raises ``NotApplied`` or ``Unknown``.
 
-        In parallel, it opens a connection to a random node, sends only filler requests on it, and disrupts it. That
-        adds no unknown outcome to the history. If the request ``waits`` for a lock, some attempts close the connection
-        in the middle of the wait.
+        As extra stress, it also opens a second connection to a random node and disrupts it. That connection carries
+        only filler requests, so it adds no operation of unknown outcome to the history.
+
+        Set ``waits`` if the request waits for a lock. Some attempts then close the connection in the middle of that
+        wait.
         """
         rng = self._rng
         headers = dict(request.headers)

@@ -23,9 +23,10 @@ from dkv.client.transport.http1 import ReplyStream, Target
 from dkv.runtime import transports
 
 STALL_S = (0.9, 1.8)
-"""The range of the duration of a deliberate stall in the middle of a request.
+"""The range from which the duration of a deliberate stall in the middle of a request is drawn.
 
-It spans the 1 to 1.5 s after which a node passes a half-sent request from its fast HTTP path (the "lane") to aiohttp.
+After 1 to 1.5 s, a node hands a half-sent request over from its fast HTTP path (the "lane") to aiohttp. The range
+includes stalls that end before and after that handover.
 """
 MOMENT_S = 0.02
 """The maximum length of the client's short random waits.
@@ -54,7 +55,10 @@ FILLERS = (
 Some go through the Raft log, but none changes any data that a check reads.
 """
 WATCH = Request("GET", "/v1/watch?prefix=rough")
-"""A filler request whose reply never ends. It is therefore never sent before the request that the history records."""
+"""A filler request that opens a watch, so its reply never ends.
+
+It would block later replies in a pipeline. So it is never sent before the real request, which the history records.
+"""
 
 
 class Ending(Enum):
@@ -70,10 +74,11 @@ class Ending(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """The plan for one connection: send each of ``pieces``, pause for the seconds paired with it, and apply ``ending``.
+    """The plan for one connection: send each of ``pieces``, pause for the seconds paired with it, and finally apply
+    ``ending``.
 
-    ``place`` is the number of filler requests before the request that the history records. ``is_whole`` says whether
-    that request is sent completely.
+    The pieces contain one real request, which the history records, among filler requests. ``place`` is the number of
+    fillers before the real request. ``is_whole`` says whether the real request is sent completely.
     """
 
     pieces: tuple[tuple[bytes, float], ...]
@@ -138,8 +143,9 @@ def _framed(rng: random.Random, request: Request, shared: Mapping[str, str]) -> 
 
 
 class Conversation:
-    """Runs a ``Script`` on one connection. ``reply`` is the reply to the request that the history records, if it
-    arrived.
+    """Runs a ``Script`` on one connection.
+
+    A script sends one real request among filler requests. ``reply`` is the reply to the real request, if it arrived.
     """
 
     def __init__(self, script: Script) -> None:

@@ -37,7 +37,9 @@ from dkv_harness.systems.clients.adapted_client import (
 from dkv_harness.systems.supervised.base import Supervised
 
 SERVE_S = 90.0
-"""The timeout for a new cluster to serve. Five JVMs that start on a busy machine need a third of this time."""
+"""The timeout for a new cluster to start serving requests. On a busy machine, five JVM nodes need about a
+third of it.
+"""
 WRITE_S = 2.0
 SETUP_S = 1.0
 """The timeout of one call of ``Adapter.setup``. A request sent before the first election may never be answered."""
@@ -100,10 +102,10 @@ def abilities_of(adapter: type[Adapter], *, has_kernel: bool) -> frozenset[Abili
 
 
 def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
-    """Return the further classes of faults that the testbed can inject on request, without support from the system.
+    """Return the extra classes of faults that are injected into this system only if the user asks for them.
 
-    Each class also needs its tool to be installed on this machine. Disk faults can make nodes exit, so they are
-    included only if the system's nodes may be killed.
+    They need no support from the system, but each needs a tool to be installed on this machine. Disk faults can make
+    nodes exit, so they are included only if the adapter allows its nodes to be killed.
     """
     disks = {Ability.DISK} if Ability.PROCESS in adapter.abilities else set()
     links = {Ability.SHAPE, Ability.CLIENTS, Ability.RESET} if Ability.CUT in adapter.abilities else set()
@@ -151,7 +153,11 @@ class AdaptedSystem(Supervised):
         self._kernel = kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
-        """Copies of damaged nodes' data directories from before the damage, kept until the node answers again."""
+        """Maps each node whose files were deliberately damaged to a backup of its data directory from before the
+        damage.
+
+        The backup is dropped once the node answers again.
+        """
 
     async def start(self, stopwatch: Callable[[float], Awaitable[None]] | None = None) -> None:
         """Start the cluster, and return when every node has a role and a write was acknowledged. Raises HarnessError.
@@ -192,8 +198,9 @@ class AdaptedSystem(Supervised):
         return Place(place.host, (*place.entry, *clock))
 
     async def wait_serving(self, deadline: AwakeDeadline, *, is_new: bool) -> None:
-        """Wait until the nodes in ``layout`` serve, as ``start`` does. This is for nodes that another supervisor
-        launched.
+        """Wait until the nodes in ``layout`` serve requests, as ``start`` does.
+
+        Use it instead of ``start`` if the nodes were launched by a supervisor that this object does not control.
         """
         if is_new:
             await self._wait_complete(self._lacking_setup, deadline)
@@ -249,10 +256,11 @@ class AdaptedSystem(Supervised):
             return damage.sentence
 
     async def replace_if_refusing(self, name: str) -> bool:
-        """Handle a node that may have exited because of damaged files, and return whether it had exited.
+        """If the node ``name`` has exited because its files were damaged, deal with that. Return whether it had exited.
 
-        Adapters cannot replace a node. So a node that has not answered since the damage gets its old files back and is
-        restarted. A node that has answered since then is given up, and no longer counts as a member.
+        An adapter cannot replace a node with a new one. So if the node has not answered since the damage, its old files
+        are restored and it is restarted. If it has answered, it may have acknowledged writes that the old files lack.
+        It is then abandoned, and no longer counts as a member.
         """
         async with self._on_files:
             if not await self._exited_on_damage(name):
@@ -285,10 +293,10 @@ class AdaptedSystem(Supervised):
             telling.cancel()
 
     async def _tell_awaited(self, deadline: AwakeDeadline) -> None:
-        """Report every SAY_EVERY_S what the cluster's start is waiting for.
+        """Every SAY_EVERY_S, report what the start of the cluster is still waiting for.
 
-        This loop also reads ``deadline`` regularly. If the deadline were not read during an attempt of several seconds,
-        it would conclude that the machine was suspended, and would not count that time.
+        This loop also polls ``deadline`` frequently. An ``AwakeDeadline`` that is not polled for several seconds
+        assumes that the machine was suspended, and does not count that time.
         """
         due_s = time.monotonic() + SAY_EVERY_S
         while not deadline.is_over:
@@ -327,7 +335,10 @@ class AdaptedSystem(Supervised):
 
 
 async def _first_write(client: AdaptedClient) -> NotApplied | Unknown | None:
-    """Try one write. Return None if it was acknowledged, or else the error, whose ``__cause__`` is the adapter's."""
+    """Try one write to see whether the cluster serves. Return None if it was acknowledged, and otherwise the error.
+
+    The error's ``__cause__`` is the exception that the adapter raised.
+    """
     try:
         await client.write(PROBE_KEY, "serving")
     except (NotApplied, Unknown) as error:

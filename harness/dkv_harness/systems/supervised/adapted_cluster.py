@@ -38,9 +38,10 @@ from dkv_harness.systems.supervised.adapted import SERVE_S, AdaptedSystem, lay_o
 
 
 def prepare(run_dir: RunDir, spec: ClusterSpec) -> startup.PreparedCluster:
-    """Plan what ``up`` starts: the run directory's stopped cluster, or a new one. Raises HarnessError.
+    """Prepare the cluster that ``dkv-harness up`` will start. Raises HarnessError.
 
-    A cluster that never served is created again, since its adapter or its command may have been fixed meanwhile.
+    It is the stopped cluster in ``run_dir`` if there is one, and otherwise a new one. A stopped cluster that never
+    served requests is created afresh, because the user may have fixed its adapter or its command since.
     """
     if (known := run_dir.load()) is not None and not known.founded and run_dir.supervisor_pid() is None:
         spec = replace(spec, nodes=spec.nodes or len(known.nodes))

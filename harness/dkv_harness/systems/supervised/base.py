@@ -1,8 +1,9 @@
-"""``Supervised`` is the base of systems whose nodes are real processes, started and signalled by a supervisor.
+"""``Supervised`` is the base class for systems whose nodes are real processes, started and signalled by a supervisor.
 
-Every call that waits does so in a thread, since the functions of ``dkv_harness.cluster`` block. Invariant: ``_launch``
-is called in a thread that outlives the system, because when that thread ends, the kernel kills the supervisor, and with
-it every node.
+The functions of ``dkv_harness.cluster`` block, so all calls that wait run in threads.
+
+Invariant: the thread that calls ``_launch`` must outlive the system. When that thread ends, the kernel kills the
+supervisor, and with it every node.
 """
 
 from __future__ import annotations
@@ -63,9 +64,9 @@ class OperatedNetwork:
             await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
 
     async def end_thread(self) -> None:
-        """Shut down the thread that applies network changes. The next change starts a new one.
+        """Shut down the thread that applies network changes. The next change starts a new thread.
 
-        While that thread is alive, a test that imports Locust would hang in gevent.
+        If the thread stayed alive, a later test that imports Locust would hang in gevent.
         """
         thread, self._thread = self._thread, None
         if thread is not None:
@@ -83,8 +84,9 @@ class Supervised:
     """
 
     disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
-    """The disk faults that may make a node exit. Each maps to the value for ``arm`` that marks such an exit as
-    expected.
+    """The disk faults that may legitimately make a node exit.
+
+    Each fault maps to the reason that is passed to ``arm``, so that such an exit is not reported as a crash.
     """
 
     def __init__(self, run_dir: RunDir, spec: ClusterSpec, sign: Sign, exits: Exits = crashes.DKV_EXITS) -> None:
@@ -129,7 +131,10 @@ class Supervised:
         await asyncio.to_thread(self.operator.stop, names)
 
     async def launch(self, names: Sequence[str]) -> None:
-        """Restart those of these nodes that do not run, from their data. Waits only for processes still exiting."""
+        """Restart the stopped nodes among ``names``, with their existing data.
+
+        It waits for any old process that is still exiting, but not for the new processes to serve.
+        """
         async with self._on_files:
             await self._start(names)
 
@@ -164,17 +169,19 @@ class Supervised:
         await self.refresh()
 
     def arm(self, name: str, by: str) -> None:
-        """Record that the fault ``by`` may make the node exit from now on, so that such an exit is not a crash.
+        """Mark the node ``name`` as allowed to exit from now on because of the fault ``by``. Such an exit is not
+        reported as a crash.
 
-        ``crashes.Armed`` lists the values of ``by``.
+        ``crashes.Armed`` lists the possible values of ``by``.
         """
         log = self.run_dir.log(name)
         self._armed.append(Armed(name, log.stat().st_size if log.exists() else 0, by))
 
     def crashes(self) -> Sequence[str]:
-        """Return a sentence for every node that exited by itself or logged an assertion, panic or traceback.
+        """Return a message for every node that exited by itself, or logged a failed assertion, a panic or a traceback.
 
-        Raises Refused if one of the testbed's FUSE disks has failed, because its node would wrongly be blamed for that.
+        Raises Refused if one of the testbed's own FUSE disks has failed. The node on that disk would otherwise be
+        blamed for the testbed's failure.
         """
         for name, mount in [*self._mounts.items()]:
             if failure := mount.failure:
@@ -239,7 +246,10 @@ class Supervised:
         await self._flush_disk(name)
 
     async def _flush_disk(self, name: str) -> None:
-        """Flush the node's FUSE disk, whose record of unflushed changes would be wrong once files change outside it."""
+        """Flush the node's FUSE disk before its files are changed directly.
+
+        The disk keeps a record of unflushed changes, which would no longer match the files afterwards.
+        """
         if name in self._mounts:
             await asyncio.to_thread(self._mounts[name].flush_all)
 

@@ -52,23 +52,25 @@ from dkv_harness.systems.clients.dkv_pipeline import DkvPipeliner
 from dkv_harness.systems.supervised.base import Supervised
 
 CHANGE_S = 15.0
-"""The timeout of a membership change. It is half the timeout of the command line, since a chaos run cannot wait so
-long.
+"""The timeout of a membership change.
+
+It is half of the timeout that the command line uses, because a chaos run cannot afford to wait longer.
 """
 
 MOVE_S = 5.0
 """The timeout of a request to move shards. A move that faults delay for longer continues, but is no longer awaited."""
 ASKED_S = 2.0
-"""The timeout of a request that is sent to one specific node. If the node can act on it at all, it does so
-much sooner.
+"""The timeout of a request that is addressed to one specific node. A node that is able to carry it out needs far less
+time.
 """
 
 
 class DkvSystem(Supervised):
     """A dkv cluster as an ``interfaces.System``, ``interfaces.Members`` and ``interfaces.Gossip``.
 
-    With ``kernel`` each node runs in its own network namespace, and the kernel cuts links; without it, the nodes' own
-    fault hook does. ``ports`` reaches the nodes' fault ports by name, and ``network`` cuts and shapes links.
+    With ``kernel``, each node runs in its own network namespace, and links are cut in the kernel. Otherwise they are
+    cut by the nodes' built-in fault injection. ``ports`` gives access to each node's fault injection port by node name.
+    ``network`` cuts links, and adds delay or loss to them.
     """
 
     name = "dkv"
@@ -97,9 +99,9 @@ class DkvSystem(Supervised):
         """Awaited with the name of the node that ``add`` is about to start."""
         self._addresses: dict[str, str] = {}
         self._refusing: set[str] = set()
-        """The nodes whose last status said that they do not repair damaged files.
+        """The nodes that exit instead of repairing damaged files, according to their last status.
 
-        These run with ``--on-damage stop``, or an old version.
+        Those are nodes that run with ``--on-damage stop``, and nodes of old versions.
         """
         self._adding = asyncio.Lock()  # two concurrent adds would prepare the place of the same node number
         self.cluster.operator, ports = self.operator, self.operator.ports
@@ -256,9 +258,10 @@ class DkvSystem(Supervised):
         return survey
 
     def crashes(self) -> Sequence[str]:
-        """Return a sentence for each crash, and for each node that reported damage which the testbed did not cause.
+        """Return a message for each crash, and for each node that reported damaged files which the testbed did not
+        damage.
 
-        Such damage is a bug, because a crash must never damage files.
+        Such damage is a bug in dkv, because not even killing a node may damage its files.
         """
         outs = sorted(self.run_dir.path.glob("nodes/*"))
         uncaused = {home.name: damage_log.read(self.run_dir.out(home.name)).uncaused for home in outs}

@@ -40,8 +40,8 @@ class DkvBackups:
     async def take(self, node: str, file: Path) -> None:
         """Save a node's backup to ``file``.
 
-        It is fetched over HTTP and not with ``dkv backup``, because during that command's startup a lagging node could
-        catch up, which would hide a slightly stale backup.
+        The backup is fetched directly over HTTP, not with the ``dkv backup`` command. That command takes time to start,
+        in which a lagging node could catch up. The test would then miss a node that serves slightly stale backups.
         """
         roster = self._system.roster
         credentials = self._system.cluster.credentials

@@ -20,10 +20,14 @@ from dkv_harness.workloads.owners.wire import Response, with_headers
 TIMEOUT_S = 1.5
 """The default timeout for a reply.
 
-It is longer than an election, but leaves most of a partition's duration for requests to the other nodes.
+It is longer than an election. It is also much shorter than a partition, so that a request to a node that is cut off
+leaves time for requests to other nodes.
 """
 AVOIDED_S = 1.5
-"""For this long after a request to a node has failed, that node is not chosen at random, but only if it is named."""
+"""After a request to a node has failed, the random choice of nodes skips that node for this long.
+
+A request that names the node explicitly still goes there.
+"""
 READ_BYTES = 256 * 1024
 NOT_SENT = Response(0, {"code": "NOT_SENT", "outcome": "not_applied"})
 NO_REPLY = Response(0, {"code": "NO_REPLY", "outcome": "unknown"})
@@ -32,7 +36,10 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Caller:
-    """Keeps connections to a cluster for any number of tasks. ``addresses`` returns those of its nodes, by name."""
+    """Sends single HTTP requests to a cluster's nodes, over connections that any number of tasks may share.
+
+    ``addresses`` is a function that returns the address of each node, by name.
+    """
 
     def __init__(self, rng: random.Random, addresses: Callable[[], Mapping[str, str]], user: Credentials) -> None:
         self._rng = rng

@@ -21,30 +21,35 @@ BUSY_NAMES = (
     *("a", "a/", "a/1", "a/10", "a/x/1", "a/x/2", "a0", "a/\U0010ffff", "a/\uffee", "é ?%+"),
     *(f"{BYTES}1", f"{BYTES}2", f"{NUMBERS}1", f"{NUMBERS}2"),
 )
-"""The key names that most writes use. They lie just inside and outside the bounds of prefixes, and some need
-escaping.
+"""The key names that most writes use.
+
+They are chosen to test edge cases: some lie just inside or just outside a prefix, and some need escaping in a URL.
 """
 RESTING_KEYS = 40
-"""The number of keys that are rarely written, so that they last long enough to expire, and to see snapshots and
-restarts.
+"""The number of keys that are rarely written.
+
+Their values stay long enough to expire, and to go through snapshots and restarts.
 """
 FOLDERS = ("a", "a/", "a/1", "a/x/", BYTES, NUMBERS)
 SHORT_TTLS_S = (0.05, 0.3, 0.8, 1.5)
 TTLS_S = (*SHORT_TTLS_S, 600.0, 3600.0)
 ODD_NUMBERS = ("0", "-1", "41", "007", "1.5", str(COUNTERS[0]), str(COUNTERS[-1]))
 BULK_KEYS = (600, 1200, 1200, 2500, 2500, 10_500)
-"""The choices for the number of keys in a bulk folder, which are meant to exceed a node's internal batch sizes.
+"""The possible numbers of keys with which the test fills one large folder. They exceed a node's internal batch sizes.
 
-A node moves 400 keys at once, deletes 500, lists or expires 1,000, and examines 10,000 for a page.
+In one batch, a node moves 400 keys to another group, deletes 500, or lists or expires 1,000. For one page of a scan, it
+examines up to 10,000.
 """
 BATCH_KEYS = 1000
 LARGE_VALUES_BYTES = (7_000, 70_000, 400_000, 400_000, 400_000)
-"""The choices for the size of a large value, which are meant to cross a node's size thresholds.
+"""The possible sizes of a large value. They exceed the thresholds at which a node handles data differently.
 
-A write counts as large from 6 KB, an upload from 64 KiB, and a page ends after 1 MiB.
+A node treats a write as large from 6 KB, and an upload as large from 64 KiB. It ends a page of a scan after 1 MiB.
 """
 BETWEEN_BULKS = 25
-"""The number of ordinary writes after the large folder of bulk keys was filled, and again after it was deleted."""
+"""The number of ordinary writes between filling the test's large folder and deleting it, and again before
+refilling it.
+"""
 
 
 class Drawing:
@@ -85,7 +90,10 @@ class Drawing:
         return self._prefix + rng.choice(BUSY_NAMES)
 
     def keys(self) -> list[str]:
-        """Choose a few different keys at random. A request with more than eight keys counts as large."""
+        """Choose a few distinct keys at random.
+
+        Sometimes there are more than eight, because a node treats a request with more than eight keys as large.
+        """
         return [*dict.fromkeys(self.key() for _ in range(self._rng.choice((1, 2, 3, 4, 16))))]
 
     def folder(self) -> str:

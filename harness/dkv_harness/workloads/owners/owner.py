@@ -25,19 +25,20 @@ from dkv_harness.workloads.owners.writer import Unsettled, Writer
 
 CHANGES_MAX = 100_000
 WRITES_MAX = 3000
-"""An owner stops after WRITES_MAX writes or CHANGES_MAX changed keys, since its timeline keeps all of them in
-memory.
+"""An owner (the only writer of a key prefix) stops after WRITES_MAX writes or CHANGES_MAX changed keys.
+
+The limits are needed because its model keeps every change in memory.
 """
 BRIEF_WATCH_S = 3.0
 LAST_READS_S = 10.0
-"""The maximum time for which an owner keeps reading its keys at the end, while some have yet to expire.
+"""At the end of a run, the test keeps reading keys that have yet to expire for at most this long.
 
 That is long enough to prove that an expiry is overdue.
 """
 SILENCE_S = 30.0
-"""How long a watch with undelivered changes may stay silent in a healed cluster before that is a violation.
+"""It is a violation if a watch has undelivered changes and delivers nothing for this long after all faults were healed.
 
-dkv's client gives up a dead stream after 9 s.
+For comparison, dkv's client detects a dead stream and gives it up after 9 s.
 """
 POLL_S = 0.1
 
@@ -50,9 +51,9 @@ class Watch(Enum):
     BRIEF = auto()
     """A short watch on one key or folder, which is replaced by another every BRIEF_WATCH_S."""
     LATE = auto()
-    """A watch on the owner's whole prefix that is read only at the end of the run.
+    """A watch on the owner's whole prefix whose events are read only at the end of the run.
 
-    Its events then come from a history that has been through restarts and snapshots.
+    This tests that the nodes' history of changes survives restarts and snapshots.
     """
 
 

@@ -1,6 +1,7 @@
-"""``Pace`` sets the pauses of the model-based tests (owners and scripts).
+"""``Pace`` decides how long the clients of the model-based tests pause between requests.
 
-On a machine that is too busy for both, these tests slow down in favour of the chaos plan's clients.
+Those clients run alongside the chaos run's ordinary clients. If the machine is too busy for both, the model-based tests
+slow down.
 """
 
 from __future__ import annotations
@@ -11,14 +12,15 @@ from dkv_harness.runtime.awake_clock import steady_s
 
 PLANNED_PER_PAUSE = 3.0
 PAUSE_S = (0.025, 0.5)
-"""The minimum and maximum length of a pause.
+"""The minimum and maximum length of a pause between two requests of a model-based test.
 
-Within these bounds, a pause lasts at least as long as PLANNED_PER_PAUSE operations of the plan.
+Within these bounds, a pause is at least as long as the chaos run's ordinary clients take for PLANNED_PER_PAUSE
+operations.
 """
 LAGS_PER_PAUSE = 5
-"""A pause also lasts at least this many times the mean delay with which the event loop wakes a task.
+"""A pause between requests lasts at least this many times the mean lag of the testbed's event loop.
 
-That delay reflects the machine's load, and is not affected by the injected faults.
+That lag shows how busy the machine is, and is not affected by the injected faults.
 """
 NEWEST_FRACTION = 0.1
 """The weight of the newest measurement in the moving average of the event loop's delay."""

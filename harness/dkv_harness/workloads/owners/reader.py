@@ -18,9 +18,9 @@ from dkv_harness.workloads.owners.wire import Json, Response, command_json, item
 
 FRESHNESS_S = 0.2
 UNCONFIRMED_S = 2.0
-"""The tolerance by which a read may be older than its ``freshness`` parameter allows.
+"""The tolerance by which a read may be staler than its ``freshness`` parameter allows.
 
-Without a leader, a node estimates its freshness from when it last received a message.
+It is needed because a node without a leader can only estimate how stale it is, from when it last received a message.
 """
 STRONG = {"level": "strong"}
 WAIT_S = 0.4
@@ -32,7 +32,8 @@ PAGES_MAX = 20
 class Level(NamedTuple):
     """A read consistency level, with the query parameters and headers that request it.
 
-    ``promise`` is the guarantee by which the answer must be no older than ``since_s``.
+    A read at this level must reflect all writes up to the time ``since_s``. ``promise`` names the guarantee that is
+    violated otherwise.
     """
 
     promise: Promise
@@ -190,8 +191,8 @@ class Reader:
         return self._rng.choices(levels, (9, 2, 1, 1, 3, 3))[0]
 
     def _window(self, level: Level, *, until_s: float = math.inf, is_one_state: bool = True) -> Window:
-        """Return the time range from which the result of a read that was just answered must come, given its
-        ``level``.
+        """Return the time range within which a read at ``level`` must have observed the keys. Call it as soon as the
+        read is answered.
         """
         shared = self._session.shared
         now_s = self._clock()

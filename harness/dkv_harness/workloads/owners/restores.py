@@ -26,8 +26,10 @@ SCAN_PAUSE_S = 0.2
 
 @dataclass(frozen=True)
 class Original:
-    """What a client obtained from the original cluster before any backup: a lock, a scan cursor, and the
+    """The items that a client obtained from a cluster before any backup was taken: a lock, a scan cursor and the
     cluster's id.
+
+    They are later presented to a cluster that was restored from a backup, to check how it treats them.
     """
 
     lock_path: str

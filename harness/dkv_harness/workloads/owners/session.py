@@ -33,7 +33,8 @@ class Shared:
     clock: Callable[[], float]
     """Returns the seconds since the load began.
 
-    Unlike the run's clock, it keeps running while the testbed is suspended, because the nodes' clocks do too.
+    It keeps running while the testbed is suspended, because the nodes' clocks and TTLs do too. The chaos run's own
+    clock stops during that time.
     """
     tally: Tally
     report: Callable[[Broken, str, list[str]], None]
@@ -42,10 +43,10 @@ class Shared:
     is_sharded: bool
     clocks_right_until_s: float
     links_quick_until_s: float
-    """The earliest times at which the plan's faults may affect timing.
+    """The times until which checks that depend on timing are valid.
 
-    ``clocks_right_until_s`` is for the first fault that changes a monotonic clock, and ``links_quick_until_s`` for the
-    first that delays messages.
+    ``clocks_right_until_s`` is the start of the first planned fault that changes a monotonic clock.
+    ``links_quick_until_s`` is the start of the first planned fault that delays messages.
     """
 
 
@@ -60,8 +61,9 @@ class Session:
 
     @property
     def latest(self) -> Note:
-        """The ``Note`` of the request that has just returned. Read it before the next ``await``, when another may be
-        added.
+        """The ``Note`` of the request that has just returned.
+
+        Read it before the next ``await``, because another task may add a newer note then.
         """
         return self._notes[-1]
 
@@ -99,8 +101,9 @@ class Session:
             self.shared.report(broken, key, shown([*self._notes], broken.evidence, key, self.prefix))
 
     def key_in(self, sentence: str) -> str:
-        """Return the first of the session's keys that a message quotes in ``repr`` form, or else the
-        session's prefix.
+        """Return the key that the error message ``sentence`` is about, or the session's key prefix if it mentions none.
+
+        It takes the first key under that prefix that appears in the message in ``repr`` form.
         """
         quoted = sentence.partition(f"'{self.prefix}")[2].partition("'")[0]
         return self.prefix + quoted.encode("ascii", "backslashreplace").decode("unicode_escape", "ignore")

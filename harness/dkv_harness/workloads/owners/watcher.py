@@ -34,14 +34,18 @@ DAWDLES_S = (0.0, 0.0, 0.0, 0.0, 0.3, 2.0)
 KEPT_EVENTS = 1000
 SHOWN_EVENTS = 4
 SHOWN_RESUMES = 3
-"""A report shows a watch's start, its last SHOWN_RESUMES resumes, and its last SHOWN_EVENTS events on the key."""
+"""The limits on the watch activity in a violation's report.
+
+The report shows the start of the watch, its last SHOWN_RESUMES reconnections, and its last SHOWN_EVENTS events for the
+affected key.
+"""
 
 
 class Watcher:
     """Watches the key ``name`` if ``is_key`` is true, and otherwise the prefix ``name``.
 
-    No write may be sent between its creation and the return of ``open``. ``kind`` distinguishes an owner's watches in a
-    report.
+    The caller must not send any write between creating this object and the return of ``open``. ``kind`` is a label that
+    tells a client's several watches apart in a report.
     """
 
     def __init__(
@@ -113,9 +117,9 @@ class Watcher:
             raise
 
     async def _turn_page(self) -> None:
-        """Start the watch at the cursor of the scan's second page instead of the first, if there is a second page.
+        """If the scan that started this watch has a second page, fetch it and start the watch from its cursor instead.
 
-        That cursor must also deliver every change since the first page.
+        This tests that a later page's cursor also delivers every change since the first page.
         """
         if self._next_page is not None:
             await self._session.pause(4)

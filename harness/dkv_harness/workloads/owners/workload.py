@@ -40,13 +40,16 @@ NAME = OWNERS.check
 PREFIX = "owners/"
 TAGGED = "{tagged}"
 TAGGED_KEY = PREFIX + TAGGED
-"""A key in the slot that holds all keys of the owner whose prefix has a hash tag.
+"""A key that hashes to the same slot as all keys of the one test client whose key prefix contains a hash tag.
 
-Faults that move busy slots move this slot too.
+The faults that move busy slots between Raft groups also move this key's slot.
 """
 BULK_EVERY = 3
 BULK_RATE_MIN = 60.0
-"""One in BULK_EVERY seeds gets an owner with thousands of keys, if the plan's rate is at least BULK_RATE_MIN."""
+"""Conditions for adding a test client that writes thousands of keys.
+
+It is added for one in BULK_EVERY random seeds, and only if the plan has at least BULK_RATE_MIN operations per second.
+"""
 CLIENT_TIMEOUT_S = 3.0
 
 Steps = Callable[[Script], Awaitable[None]]
@@ -62,8 +65,9 @@ SHARD_SCRIPTS = (transactions.atomic_visibility,)
 
 
 class Role(NamedTuple):
-    """A kind of owner (the only writer of a key prefix). If an owner ends early, a new one of its kind takes a new
-    prefix.
+    """The settings for one kind of owner, a test client that is the only writer of a key prefix.
+
+    If an owner ends early, it is replaced by a new one with the same settings and a new prefix.
     """
 
     name: str
@@ -121,8 +125,9 @@ class Owners(SideClient):
         return [self.check()]
 
     async def prepare(self, context: RunContext) -> None:
-        """Take the lock and the scan cursor that the checks of restored backups need, before the first fault and
-        backup.
+        """Take a lock and a scan cursor before the first fault and the first backup.
+
+        They are used later to check the clusters that are restored from backups.
         """
         self._original = await Original.meet(self._session("original"))
 
@@ -232,9 +237,10 @@ class Owners(SideClient):
         return random.Random(f"dkv-owners {self._plan.seed} {name}")
 
     def _report(self, broken: Broken, key: str, last_operations: list[str]) -> None:
-        """Record a violation, if it is the first.
+        """Record a violation, unless one is already recorded.
 
-        Its time is that of its evidence, because the check may have waited for seconds for a write in progress.
+        It gets the time of the faulty answer and not the current time. A check may run seconds later, because it waits
+        for any write in progress.
         """
         if self._violation is None:
             age_s = self._shared.clock() - broken.evidence[-1].ended_s if broken.evidence else 0.0
@@ -286,9 +292,10 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
 
 
 def _first_delay_s(plan: Plan) -> float:
-    """Return the earliest start of a fault in the plan that can delay messages.
+    """Return the start time of the first planned fault that can delay messages, or infinity if there is none.
 
-    Under such a fault, a node may receive old messages without any preceding silence that would warn it.
+    Under such a fault, a node may keep receiving messages that are old. It then cannot tell that its data is stale,
+    because it sees no gap in the messages.
     """
     starts_s = [math.inf]
     for fault in plan.faults:

@@ -21,7 +21,7 @@ from dkv_harness.workloads.owners.wire import Response, answer_in, request, requ
 HEDGED_FRACTION = 0.1
 """The fraction of the writes that are sent to two nodes at once."""
 HASTY_FRACTION = 0.05
-"""The fraction of the writes whose first attempt gives the node the minimum timeout.
+"""The fraction of writes whose first attempt asks the node to use its shortest allowed timeout.
 
 Such an attempt often ends with an unknown outcome.
 """
@@ -104,7 +104,7 @@ class Writer:
     async def _answers(self, write: Write, asked: Request) -> list[Answer]:
         """Send a write until its outcome is known. Return its answers, or an empty list if it was refused.
 
-        A refusal is trusted, so a later check fails if the refused write took effect anyway.
+        The model then assumes that a refused write had no effect. If it did have one, a later check finds a violation.
         """
         give_up_s = self._clock() + SETTLE_S
         timeout_s = TIMEOUT_S

@@ -1,13 +1,15 @@
-"""A ``Lifetime`` bounds when a key or a lock with a time to live may be gone, and when it must be.
+"""A ``Lifetime`` tracks the earliest and the latest time at which a key or lock with a TTL may expire.
 
-The lower bound is plain: the time to live, from when the write was first sent. The upper bound counts only time with a
-leader, which a client cannot see. But reads through the log (``strong``) in quick succession prove it:
+The earliest time is one TTL after the write was first sent. The latest time is harder to find, because a TTL runs only
+while the cluster has a leader, and a client cannot observe that directly. But ``strong`` reads go through the log, so a
+quick succession of them proves that there was a leader. Only such proven time is counted.
 
-    reads that show the key   0.0  0.2  0.4 … 2.0      (outage)      7.0  7.2
-    time that has counted     0.0  0.2  0.4 … 2.0                    1.0  1.2
+For example, strong reads show the key every 0.2 s from 0.0 to 2.0 s, so 2.0 s are counted. After an outage, reads show
+it again at 7.0 and 7.2 s. The outage adds nothing, and 1 s is subtracted because a new leader may lose that much. So
+the count is 1.0 s and then 1.2 s. An overloaded machine has the same effect as an outage.
 
-The outage adds nothing, and takes back the second that a new leader may lose. A starved machine looks like an outage.
-Other reads prove too little: a leader that cannot commit may serve them, but can neither renew nor expire a key.
+Weaker reads are not counted. A leader that cannot commit may still serve them, although it can neither renew nor expire
+a key.
 """
 
 from __future__ import annotations
@@ -16,18 +18,21 @@ import math
 from dataclasses import dataclass
 
 ROUNDING_S = 0.01
-"""The tolerance for rounding in a TTL. A node rounds it to milliseconds, a few times whenever the key moves."""
-QUICK_S = 0.6
-"""If two successive strong reads lie within this time, all the time between them counts towards a key's TTL.
+"""The tolerance for rounding errors in a TTL.
 
-According to the manual, a TTL keeps running for 0.6 s without a leader.
+Nodes round a TTL to milliseconds, and do so a few more times whenever the key moves to another Raft group.
+"""
+QUICK_S = 0.6
+"""The maximum time between two strong reads for which the test assumes that a key's TTL kept running between them.
+
+According to the manual, a TTL keeps running for 0.6 s even without a leader.
 """
 NEW_LEADER_S = 1.0
 LATE_S = 4.0
 LATE_FRACTION = 0.1
-"""An expiry may be late by LATE_S plus this fraction of the time that has provably counted towards the TTL.
+"""The tolerance for a late expiry: LATE_S, plus this fraction of the time for which the TTL has provably been running.
 
-That allows for leadership transfers and shard moves that delay no read.
+It allows for leadership transfers and shard moves, which can delay an expiry without delaying any read.
 """
 
 
@@ -64,7 +69,8 @@ class Lifetime:
     def note_alive(self, sent_s: float, answered_s: float) -> bool:
         """Record a strong read that showed that the key or lock still exists.
 
-        Return whether that read may be checked against ``most_left_s``.
+        Return whether the caller may now use ``most_left_s`` to check for an overdue expiry. It may not if the read was
+        sent no later than the previous one, or if a fault may have changed the nodes' clocks.
         """
         if sent_s <= self._last_sent_s or answered_s >= self.clocks_right_until_s:
             return False

@@ -8,14 +8,17 @@ from typing import NamedTuple
 from dkv_harness.runtime.terminal import shortened
 
 LAST_NOTES = 8
-"""A report shows this many last operations, and as many earlier ones that name the violation's key."""
+"""A violation's report shows the last LAST_NOTES operations, plus up to LAST_NOTES earlier ones on the affected key."""
 LAST_WRITES = 4
-"""How many of the last writes with an idempotency id to the violation's key a report shows in addition.
+"""A violation's report also shows this many of the last writes to the affected key that have an idempotency id.
 
-Reads and retries would otherwise push those writes out of the report.
+Otherwise the report's list of recent operations could consist only of reads and retries.
 """
 SHOWN_CHARS_MAX = 300
-"""Longer requests and responses are truncated in a report, unless they name the violation's key or are its evidence."""
+"""The maximum length of a request or response in a violation's report.
+
+Longer ones are truncated, unless they mention the affected key or are the evidence for the violation.
+"""
 
 
 class Note(NamedTuple):

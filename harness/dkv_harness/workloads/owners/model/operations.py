@@ -73,8 +73,10 @@ Write = Command | Batch | Txn | DeletePrefix
 
 
 class Result(Record, frozen=True):
-    """The result of one command. ``is_lost`` means that the answer to a retry could not include the value that was
-    read.
+    """The result of one command.
+
+    ``is_lost`` means that the command was retried, and the node could no longer return the value that the first attempt
+    had read.
     """
 
     found: bool
@@ -106,10 +108,10 @@ class Item(Record, frozen=True):
 
 
 class Window(Record, frozen=True):
-    """The time range from which a read's result must come: the keys as they were between ``since_s`` and ``until_s``.
+    """The time range within which a read must have observed the keys: from ``since_s`` to ``until_s``.
 
-    ``promise`` is the guarantee that requires this. Keys may have expired up to ``answered_s``, which is later than
-    ``until_s`` for a snapshot or a backup.
+    ``promise`` is the guarantee of dkv's manual that requires this. Expiries up to ``answered_s`` may be visible too.
+    That time is later than ``until_s`` if the read came from a snapshot or a backup.
     """
 
     promise: Promise

@@ -66,7 +66,8 @@ NEVER_CHECKED = (
 class Broken(Exception):
     """Raised when an answer violates a guarantee of dkv's manual.
 
-    ``evidence`` lists the operations up to that answer. It is set only if the answer is not simply the latest one.
+    By default, the violation is attributed to the most recent answer. If it is about an earlier one, ``evidence`` lists
+    the operations up to that answer.
     """
 
     def __init__(self, promise: Promise, sentence: str) -> None:

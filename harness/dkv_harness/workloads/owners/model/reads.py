@@ -1,12 +1,13 @@
-"""Judges gets, waits, scans and counts against an owner's timeline. Each function raises ``Broken``.
+"""Checks the answers to gets, waits, scans and counts against the model. Each function raises ``Broken``.
 
-What a read shows of one key fits some of the states in its window. No key may fit none, and in an answer that promises
-one state, all keys must have a state in common. Say that a batch changes a and b from 1 to 2, and leads to state 8:
+The model's timeline numbers the successive states of the keys that one client (the owner) writes. A read may show any
+state from its time window. So the value that it returns for each key must match at least one of those states. If the
+read is meant to be atomic, one state must match all keys.
 
-    a read beside it shows   a = 2   b = 1
-    which fits the states    {8}     {7}      so it has seen half of the batch
+For example, a batch changes both a and b from 1 to 2, which leads from state 7 to state 8. A concurrent read returns a
+= 2, which matches only state 8, and b = 1, which matches only state 7. So the read has seen half of the batch.
 
-A set of states is an integer with a bit for each, because a stale scan has thousands of keys and of states.
+A set of states is stored as a bit mask, because a stale scan can involve thousands of keys and thousands of states.
 """
 
 from __future__ import annotations
@@ -119,7 +120,9 @@ def _fitting_states(
 
 
 def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | None:
-    """Return the guarantee that would be violated if a key with this ``row`` were read as ``item``, or None."""
+    """Return the guarantee that is violated if a read returns ``item`` for a key whose model state is
+    ``row``, or None.
+    """
     if item is None:
         if row is None or row.may_be_gone(window.answered_s):
             return None
@@ -140,7 +143,10 @@ def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | 
 
 
 def _follow_lifetime(timeline: Timeline, window: Window, key: str, row: Row, item: Item | None) -> None:
-    """Update and check the bounds on a key's TTL, from a linearizable read that can only have seen this ``row``."""
+    """Use a linearizable read of ``key`` to check and update the bounds on when the key expires.
+
+    Call it only if ``row`` is the only version of the key that the read can have seen.
+    """
     lifetime = row.lifetime
     if lifetime is None:
         return
@@ -157,7 +163,11 @@ def _follow_lifetime(timeline: Timeline, window: Window, key: str, row: Row, ite
 
 
 def _presences(timeline: Timeline, window: Window, keys: list[str]) -> Counter[tuple[int, int]]:
-    """Count the keys by two sets of states: those in which a key must have a value, and those in which it may."""
+    """Group ``keys`` by the states of the model in which they exist, and count the keys in each group.
+
+    A group is identified by two bit masks: the states in which its keys must exist, and the states in which they may
+    exist.
+    """
     states = timeline.states(window)
     presences = Counter[tuple[int, int]]()
     for key in keys:
@@ -173,7 +183,11 @@ def _presences(timeline: Timeline, window: Window, keys: list[str]) -> Counter[t
 
 
 def _bounds(presences: Counter[tuple[int, int]], states: range) -> tuple[int, int]:
-    """Return how many keys must have a value in all of these states, and how many may have one in any."""
+    """Return the minimum and the maximum count of keys that a read may return if it saw any of ``states``.
+
+    The minimum counts the keys that must exist in all of those states. The maximum counts the keys that may exist in
+    any of them.
+    """
     wanted = _bits(states)
     least = most = 0
     for (must, may), keys in presences.items():
@@ -193,7 +207,7 @@ def _bits(states: range) -> int:
 
 
 def _folder_of(key: str, listing: Listing) -> str:
-    """Return the folder that stands for the key in this listing, or ""."""
+    """Return the folder under which a listing with a delimiter groups ``key``, or "" if it lists the key itself."""
     if not listing.delimiter:
         return ""
     name, delimiter, _ = key.removeprefix(listing.prefix).partition(listing.delimiter)

@@ -1,11 +1,13 @@
 """A ``Timeline`` records every state of the keys of an owner, which is the only writer of a key prefix.
 
-State 0 is empty, and each write leads to the next state. An owner has at most one write in progress, and retries it
-under the same id until it is *settled*: answered, or certainly not applied. Meanwhile a read may show the state before
-the write or the state after it. The state after it is known only from the write's answer, so ``when_settled`` defers
-the check of such a read until then.
+State 0 is empty, and each write leads to the next state. An owner has at most one write in progress. It retries that
+write with the same id until the write is *settled*, which means answered or certainly not applied.
 
-An expiry does not create a state, since its exact moment is unknown. A key's ``Row`` has a ``Lifetime`` instead.
+A concurrent read may show the state before or after that write. The later state is not known until the write is
+answered, so ``when_settled`` defers the check of such a read.
+
+An expiry does not create a state, since its exact moment is unknown. Instead, the key's ``Row`` has a ``Lifetime`` that
+bounds when it expires.
 """
 
 from __future__ import annotations
@@ -118,7 +120,10 @@ class Timeline:
         return range(first, end)
 
     def rows(self, key: str, states: range) -> Iterator[tuple[Row | None, range]]:
-        """Yield the rows that the key has in these states, newest first, each with the states that have it."""
+        """Yield (row, range of states) for each version that ``key`` has within ``states``, newest first.
+
+        The row is None for states in which the key does not exist.
+        """
         end = states.stop
         for first, row in reversed(self.versions.get(key, [(0, None)])):
             if first < end:

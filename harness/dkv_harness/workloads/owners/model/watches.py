@@ -1,8 +1,10 @@
-"""A ``Mirror`` rebuilds an owner's keys from a watch's events, and checks each event against the model.
+"""A ``Mirror`` rebuilds a client's keys from the events of a watch, and checks each event against the model.
 
-For each key, sets and deletions must arrive exactly as the timeline has them. Expiries and prefix deletions cannot be
-predicted, since either may remove a key first. They are checked by their effect: each write's answer said whether its
-key had a value, and the mirror must agree when that write's event arrives.
+For each key, the sets and deletions must arrive exactly as the model's timeline recorded them.
+
+Events for expiries and prefix deletions cannot be predicted, because either of them may be the one that removes a key.
+So they are checked indirectly. The answer to each write says whether the key existed before it. When that write's event
+arrives, the mirror must agree.
 """
 
 from __future__ import annotations
@@ -32,9 +34,9 @@ class Mirror:
         self._revisions: dict[str, int] = {}
         """Maps each key that has a value, according to the watch, to its revision."""
         self._unknown: set[str] = set()
-        """The keys that have had no event yet, and whose state is unknown.
+        """The keys for which the watch has had no event yet, and which may or may not exist.
 
-        Such a key may have expired before the watch began, or the watch may still deliver its expiry.
+        Such a key may have expired before the watch began. If it expires later, the watch delivers an event for that.
         """
         for key in filter(self._covers, timeline.versions):
             row = timeline.row(key)

@@ -1,7 +1,7 @@
-"""Predicts the answer to an owner's write, compares the real answer with it, and adds the new state to the timeline.
+"""Predicts the answer to a write, compares the real answer with it, and adds the new state to the model's timeline.
 
-Two things cannot be predicted: a new revision, and whether a key whose TTL may have run out has expired. Both are taken
-from the answer, and are only checked against bounds.
+Two things cannot be predicted: the new revision, and whether a key near the end of its TTL has already expired. Both
+are taken from the real answer, and are only checked to be within the allowed bounds.
 """
 
 from __future__ import annotations

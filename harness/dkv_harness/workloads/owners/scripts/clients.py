@@ -15,7 +15,10 @@ from dkv_harness.workloads.owners.scripts.script import POLL_S, Inconclusive, Sc
 
 TTL_S = 1.2
 HELD_S = 1.5 * TTL_S
-"""How long a ``with`` block holds its lock or ephemeral key. It exceeds the TTL, so only renewals can keep either."""
+"""How long a test stays in a ``with`` block that holds a lock or an ephemeral key.
+
+It is longer than the TTL, so the lock or key survives only if the client renews it.
+"""
 WAIT_S = 2.0
 PROXIED_TTL_S = 2.0
 PROXIED_WAIT_S = 8.0
@@ -59,9 +62,9 @@ async def calls(script: Script) -> None:
 
 
 async def held_locks(script: Script) -> None:
-    """Check that the cluster shows a lock as held while the client reports holding it.
+    """Check that whenever the client says that it holds a lock, the cluster agrees.
 
-    Also check that the client stops reporting that after the lock is revoked.
+    Also check that after the lock is revoked, the client no longer says that it holds it.
     """
     client, rival = script.rng.sample(script.cast.clients, 2)
     script.rely_on_time()
@@ -90,8 +93,8 @@ async def held_locks(script: Script) -> None:
 
 
 async def cut_off_holder(script: Script) -> None:
-    """Check that a lock holder that is cut off from the cluster knows of its loss before another client gets
-    the lock.
+    """Check that a lock holder that is cut off from the cluster notices that it has lost the lock before another client
+    gets it.
     """
     other, rival = script.rng.sample(script.cast.clients, 2)
     name = f"{script.prefix}lock"

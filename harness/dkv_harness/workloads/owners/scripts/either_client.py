@@ -17,7 +17,8 @@ from dkv_harness.workloads.owners.session import Session
 class EitherClient:
     """Wraps a blocking ``Client`` or an ``AsyncClient`` (``api``), so that the calls of either can be awaited.
 
-    A blocking client's calls all run in one thread, so a ``with`` block is always exited after it was entered.
+    All calls of a blocking client run in order in one thread. So the exit of a ``with`` block can never overtake its
+    entry.
     """
 
     def __init__(self, api: Client | AsyncClient) -> None:
@@ -26,7 +27,10 @@ class EitherClient:
         self._thread = ThreadPoolExecutor(1, "script")
 
     async def call(self, session: Session, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        """Call a method of the client, or of something that it has returned, and note that in the session."""
+        """Call ``method``, and record the call in ``session`` for a violation's report.
+
+        It may be a method of the client, or of an object that the client has returned, such as a lock.
+        """
         sent_s = session.shared.clock()
         call = partial(method, *arguments, **options)
         result = await (self._in_thread(call) if self._blocks else call())

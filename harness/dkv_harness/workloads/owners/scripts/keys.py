@@ -1,6 +1,6 @@
-"""Test scripts for the behaviour of keys that an ``Owner`` cannot check.
+"""Test scripts for the key operations that the model-based ``Owner`` test cannot check.
 
-An owner has at most one write in progress, and learns revisions only from the replies.
+That test has at most one write in progress, and knows a write's revision only if the reply includes it.
 """
 
 from __future__ import annotations
@@ -16,10 +16,13 @@ CROWD = 6
 CROWD_WRITES = 8
 """The number of concurrent writers in ``crowd``, and the number of writes that each makes.
 
-That many writers keep a node's ReadIndex rounds overlapping.
+With this many writers, a node always has several ReadIndex rounds (leadership checks for reads) in flight.
 """
 SILENT_KEYS = 150
-"""The number of keys in a transaction without replies. It exceeds the limit of 128 commands for one with replies."""
+"""The number of keys in a transaction that asks for no results of its commands.
+
+It is above 128, the maximum number of commands in a transaction that does return results.
+"""
 WAIT_S = 1.0
 HEAD_START_S = 0.2
 
@@ -58,7 +61,7 @@ async def conditional_headers(script: Script) -> None:
 
 
 async def silent_transaction(script: Script) -> None:
-    """Check that a long transaction without replies writes all its keys, and writes them only once."""
+    """Check that a long transaction which asks for no results of its commands writes all its keys, and only once."""
     sets = [{"cmd": "set", "key": f"{script.prefix}{number}", "val": ""} for number in range(SILENT_KEYS)]
     txn = script.shared.caller.identified(request("POST", "/v1/txn", {"then": sets}, replies=False))
     for promise, keys in ((Promise.WRITES, SILENT_KEYS), (Promise.IDS, 0)):

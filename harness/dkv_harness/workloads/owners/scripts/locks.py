@@ -44,7 +44,8 @@ class HttpLock:
     async def renew(self, who: str, token: int, ttl_s: float = LONG_S) -> bool:
         """Renew the lock, and return whether that succeeded.
 
-        At random, the renewal is sent alone, or in one request after the renewal of a lock that nobody holds.
+        The form of the request is chosen at random. It contains either just this renewal, or first the renewal of a
+        lock that nobody holds and then this one.
         """
         script = self._script
         renewal: Json = {"id": who, "token": token, "ttl": ttl_s}

@@ -27,11 +27,17 @@ ANSWERS = frozenset({200, 304, 400, 401, 403, 404, 409, 412, 421, 422})
 """The HTTP statuses that are an answer to the request itself, and not a sign of an unhealthy cluster."""
 ATTEMPTS_MAX = 20
 POLL_S = 0.15
-"""A refused request is sent ATTEMPTS_MAX times at this interval, which outlasts an election."""
+"""A refused request is retried at this interval, up to ATTEMPTS_MAX attempts. Together they last longer than an
+election.
+"""
 
 
 class Inconclusive(Exception):
-    """Raised to end a test script without a verdict, because the manual no longer determines its next answer."""
+    """Raised to end a test script without a verdict, when the correct answer to its next request can no longer be
+    known.
+
+    That happens, for example, after a write with an unknown outcome.
+    """
 
 
 @dataclass
@@ -104,10 +110,10 @@ class Script:
         return int(response.body["revision"])
 
     def rely_on_time(self, until_s: float = math.inf) -> None:
-        """Make the following checks valid only until ``until_s``, and only while no fault has changed the nodes'
-        clocks.
+        """Set a deadline for the following checks, which depend on a TTL or another timing.
 
-        After that, the script ends as inconclusive.
+        The script ends as inconclusive if it makes a check after ``until_s``, or after a fault may have changed the
+        nodes' clocks.
         """
         self._valid_until_s = min(until_s - ROUNDING_S, self.shared.clocks_right_until_s)
 
@@ -135,7 +141,10 @@ class Script:
         self.cast.fencing_token = token
 
     def expect_lasted(self, what: str, sent_s: float, ttl_s: float) -> None:
-        """Check that a key or lock that is now gone did not expire early. It had the TTL ``ttl_s``, from ``sent_s``."""
+        """Check that a key or lock which has disappeared did not expire early.
+
+        Its TTL was ``ttl_s``, and the request that set that TTL was sent at ``sent_s``.
+        """
         lasted_s = self.clock() - sent_s
         sentence = f"{what} lasted {lasted_s:.3f} s at most, and not {ttl_s:g} s"
         self.expect_that(Promise.NOT_EARLY, lasted_s >= ttl_s - ROUNDING_S, sentence)

@@ -15,7 +15,9 @@ from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
 from dkv_harness.workloads.owners.wire import request, with_headers
 
 SHARDED_CHANGE_S = 3.0
-"""How long the manual lets a change of a token take in a sharded cluster."""
+"""The maximum time that a change to an access token may need to take effect in a sharded cluster, according to the
+manual.
+"""
 WAIT_S = 8.0
 LISTEN_S = 0.5
 SECRET = "written after the revocation"

@@ -1,4 +1,4 @@
-"""A script for writes that span several Raft groups, and that each group therefore applies at its own time."""
+"""A test script for writes that span several Raft groups. The groups apply such a write at different times."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
 
 BATCHES = 4
 KEYS = 4
-"""With this many keys in random slots, a batch nearly always spans two groups."""
+"""The number of keys in each batch. With this many keys in random slots, a batch nearly always spans at least two Raft
+groups.
+"""
 READERS = 3
 READS_MAX = 100
 """A reader stops after this many reads, even if the writer is still waiting for a leader."""
